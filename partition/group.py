@@ -305,7 +305,11 @@ class Group:
         """Adopt the cluster's feature level."""
         if self.dispatcher.level < FeatureLevel.INPUTS <= level:
             self.sync.shared.inputs_enabled(self.plugins)
+        lists_owners = self.dispatcher.level < FeatureLevel.RETRIES <= level
         self.dispatcher.level = level
+        if lists_owners:
+            with self.event():
+                self.worlds.instances.load()
         self.inputs.refresh()
 
     def run_inputs(self) -> None:

@@ -7,6 +7,7 @@ from connserver.world.avatar import Avatar
 from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
+from connserver.world.instance import Instance
 from connserver.world.maps import MapObject, Marker, NewChunk, TileMap
 from connserver.world.projectile import Projectile
 from connserver.world.state import WorldState
@@ -16,6 +17,7 @@ __all__ = [
     "Avatar",
     "CheckedEntity",
     "Entity",
+    "Instance",
     "MapObject",
     "Marker",
     "NewChunk",

@@ -15,11 +15,13 @@ from connserver.plugin.context import Callback, Target
 if TYPE_CHECKING:
     from connserver.world.avatar import Avatar
     from connserver.world.entity import Entity
+    from connserver.world.instance import Instance
     from connserver.world.maps import TileMap
     from connserver.world.projectile import Projectile
     from connserver.world.state import WorldState
 
 E = TypeVar("E", bound="Entity")
+N = TypeVar("N", bound="Instance")
 
 
 class EntityActions(Protocol):
@@ -64,6 +66,18 @@ class EntityActions(Protocol):
 
     def clear_instance(self, world: str, place: str) -> None:
         """See `World.clear_instance`."""
+
+    def instance_of(self, entity: Entity, kind: type[N]) -> N | None:
+        """See `Instance.of`."""
+
+    def owned_instances(self, world: str, user: Target) -> list[tuple[type[Instance], str]]:
+        """Return the class and name of each instance that a user of the handler's partition owns."""
+
+    def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
+        """Clear the instances of a deleted user: those that it owns, and these unless another user does."""
+
+    def export_instance(self, state: Instance) -> dict[str, Any]:
+        """Return the state, entities and changed tiles of an instance."""
 
     def export(self, entity: Entity) -> dict[str, Any]:
         """Return the fields that the game has declared, except sensitive ones."""

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from math import ceil
+from math import ceil, inf
 from typing import Any, Final
 
+from connserver.errors import InvalidName
 from connserver.plugin.fixed_options import ChangeableOption
 from connserver.plugin.renames import Renames
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
+from connserver.protocol.names import composed
+from connserver.protocol.objects import Object
 from connserver.world.context import running
 from connserver.world.maps import TileMap
 from connserver.world.maps.scene import Scene
@@ -30,6 +34,9 @@ AVATAR_OF: Final = "avatar of the world"
 
 START: Final = "start"
 """The type of the map objects at which avatars start."""
+
+MAX_INSTANCE_CHARS: Final = 64
+"""With the names of the world and the map, this fits the name of a room, which inputs carry."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +86,10 @@ class WorldDeclaration:
             )
         return f"world {self.name} no longer has the map {stored!r}"
 
+    def kept_s(self, place: str) -> float:
+        """Return how long an instance without an owner is kept. One of a removed map waits for its return."""
+        return self.instance_kept_s.get(place.partition("/")[0], inf)
+
     def tile_ids_of(self, place: str) -> TileIds:
         """Return how the tiles of a place are stored."""
         return self.tile_ids.get(self.renamed_maps.current(place.partition("/")[0]), SAME_IDS)
@@ -120,12 +131,74 @@ class EntityDeclaration:
     flight: FlightDeclaration | None = None
     blocks: bool | str = False
     opaque: bool = True
+    size: tuple[int, int] | None = None
+    """Set for the kinds that cover tiles, which include all with `blocks`."""
     source: SourceLine
 
     @property
     def stored_name(self) -> str:
         """The name of the kind in stored data."""
         return self.world.renamed_kinds.stored(self.name)
+
+    def listed_as(self, is_blocking: bool) -> str:
+        """Return how chunks name the kind. It includes the size, so a reload can tell outdated footprints."""
+        size = "" if self.size in (None, (1, 1)) else " {}x{}".format(*self.size or ())
+        return f"{self.stored_name}{size}{'' if is_blocking else ' passable'}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InstanceDeclaration(ChangeableOption):
+    """The options of `World.instance`. As a fixed option, it keeps the kind on its map."""
+
+    world: WorldDeclaration
+    name: str
+    map: str
+    source: SourceLine
+
+    @property
+    def stored_map(self) -> str:
+        """The name of the map in stored data."""
+        return self.world.renamed_maps.stored(self.map)
+
+    def id_at(self, zone: str) -> ObjectId:
+        """Return the ID of an instance's state, which is in the partition of its zone."""
+        kind = self.world.renamed_kinds.stored(self.name)
+        return object_id(partition_of(named_id("room", zone)), local_of(named_id(kind, zone)))
+
+    def zone_named(self, instance: str) -> str:
+        """Return the zone of an instance. Raises InvalidName if there can be no such instance."""
+        if not is_instance_name(instance):
+            raise InvalidName(describe_bad_instance(instance))
+        return f"{self.world.name}:{self.stored_map}/{composed(instance)}"
+
+    def zone_of(self, state: Object) -> str | None:
+        """Return the zone of a state object, or None if an operator has created it under another ID."""
+        zone = self.zone_named(state.named) if state.named and is_instance_name(state.named) else None
+        return zone if zone is not None and self.id_at(zone) == state.oid else None
+
+    def stored(self) -> Any:
+        """Return the world and the map."""
+        return [self.world.name, self.stored_map]
+
+    def objection(self, stored: Any, now: float) -> str:
+        """Refuse every change."""
+        return (
+            f"instance {self.name}: its stored objects belong to the map {stored[1]!r} of world {stored[0]}; "
+            "keep that map, rename it with world.migrate(maps=…), or give the kind another name"
+        )
+
+
+def is_instance_name(name: object) -> bool:
+    """Whether an instance can have this name."""
+    return isinstance(name, str) and len(name) <= MAX_INSTANCE_CHARS and name.isprintable()
+
+
+def describe_bad_instance(name: object) -> str:
+    """Say why a value is not the name of an instance."""
+    return (
+        f"the name of an instance must be a string of at most {MAX_INSTANCE_CHARS} printable characters, "
+        f"not {name!r:.80}"
+    )
 
 
 @dataclass(frozen=True)

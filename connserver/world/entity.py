@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from math import dist
+from math import dist, inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, TypeVar, cast
 
 from connserver.plugin.checked_calls import checked_call
@@ -13,11 +13,11 @@ from connserver.protocol.ids import ObjectId
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route
-from connserver.world.blocking import center_of, edge_toward, sides_of
+from connserver.world.blocking import ONE_SQUARE, center_of, edge_toward, nearest_squares, sides_of
 from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
-from connserver.world.intents import DETOUR, INTENT, LAND, WALK
+from connserver.world.intents import DETOUR, INTENT, LAND, PURPOSE, WALK
 from connserver.world.maps import MapObject, TileMap
 from connserver.world.newer_members import prefer_game_members
 from connserver.world.places import (
@@ -42,6 +42,7 @@ MAX_SPEED: Final = 40.0
 """In tiles per second. A faster entity could outrun the neighboring zone's copy of it."""
 
 WANDER_ATTEMPTS: Final = 4
+MAX_PURPOSE_CHARS: Final = 64
 
 
 class Entity(Object):
@@ -81,6 +82,7 @@ class Entity(Object):
     DECLARATION: ClassVar[EntityDeclaration]
     _has_intent: ClassVar[bool] = False
     _has_on_arrive: ClassVar[bool] = False
+    _takes_purpose: ClassVar[bool] = False
 
     # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
     entity_id: Ref[Object]
@@ -94,6 +96,7 @@ class Entity(Object):
     area_ids: str = transient("")
     cs_areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
     cs_intent = ""  # a transient field only if `_has_intent`
+    cs_purpose = ""  # a transient field only if `_takes_purpose`
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
@@ -122,7 +125,9 @@ class Entity(Object):
     def on_arrive(self, ctx: Context) -> None:
         """Called once when the entity has reached the goal of `walk_to`, `follow`, `wander` or a click.
 
-        It runs even if no player is near. A walk that was stopped or replaced does not arrive.
+        It runs even if no player is near. A walk that was stopped or replaced does not arrive. To learn
+        which walk has ended, add the parameter `purpose: str = ""`. It gets the `purpose` with which the walk
+        was started, which is "" for a click.
         """
 
     def on_enter_area(self, ctx: Context, area: MapObject) -> None:
@@ -187,18 +192,37 @@ class Entity(Object):
         return world.maps.get(self.place) or world.map_of(self.place)
 
     def distance_to(self, other: Position) -> float:
-        """Return the straight distance to an entity or to a point `(x, y)`."""
-        return dist(self.position, _point_of(other))
+        """Return the straight distance to an entity or to a point `(x, y)`.
+
+        It is infinite for an entity on another map or in another instance. An entity with a `size` counts
+        from the middle of its nearest tile.
+        """
+        line = self._cs_line_to(other)
+        return inf if line is None else dist(*line)
 
     def can_see(self, other: Position) -> bool:
         """Whether no wall blocks the line of sight to an entity or a point.
 
-        In an editable world, a solid tile or a blocking entity does not hide itself.
+        It is false for an entity on another map or in another instance. In an editable world, a solid tile or
+        a blocking entity does not hide itself.
         """
-        (x, y), (other_x, other_y) = self.position, _point_of(other)
+        if (line := self._cs_line_to(other)) is None:
+            return False
+        (x, y), (other_x, other_y) = line
         if self.tiles.line_of_sight(x, y, other_x, other_y):
             return True
-        return self.DECLARATION.world.editable and self._sees_between_squares(other)
+        return self.DECLARATION.world.editable and self._sees_between_squares(other, *line)
+
+    def _cs_line_to(self, other: Position) -> tuple[Point, Point] | None:
+        """Return the nearest points of this entity and a target, or None if that is in another place."""
+        own, size = self.DECLARATION, None
+        if isinstance(other, Entity):
+            if other.place != self.place or other.DECLARATION.world is not own.world:
+                return None
+            size = other.DECLARATION.size
+        if size is None and own.size is None:
+            return self.position, _point_of(other)
+        return nearest_squares(self.position, own.size, _point_of(other), size)
 
     # --- other entities ---
 
@@ -274,11 +298,13 @@ class Entity(Object):
 
     # --- movement ---
 
-    def walk_to(self, x: float, y: float, *, speed: float | None = None, max_distance: float = 48) -> bool:
+    def walk_to(
+        self, x: float, y: float, *, speed: float | None = None, max_distance: float = 48, purpose: str = ""
+    ) -> bool:
         """Start walking to a point, around obstacles.
 
         Returns False, and changes nothing, if there is no path. The search covers `max_distance` tiles in
-        each direction, as in `TileMap.find_path`.
+        each direction, as in `TileMap.find_path`. `purpose` is passed to `Entity.on_arrive`.
         """
         tiles = self.tiles
         start, from_x, from_y = self._departure(tiles, running.get().world_time)
@@ -287,20 +313,30 @@ class Entity(Object):
             route = pack_route(start, self._checked_speed(speed), points)
             if self._has_intent:
                 self._cs_set_intent(WALK if read_route(route).speed else "")
+            if purpose:
+                self._cs_set_purpose(purpose)
             self.route = route
         return points is not None
 
-    def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
+    def follow(
+        self, target: Position, *, speed: float | None = None, distance: float = 1.0, purpose: str = ""
+    ) -> bool:
         """Walk towards an entity, or stop if it is visible and within `distance`. Call it at every `think`.
 
         Returns False if there is no path. In an editable world, the target can be a solid tile or a blocking
-        entity, and the walk ends next to it.
+        entity, and the walk ends next to it. `purpose` is passed to `Entity.on_arrive`.
         """
-        x, y = goal = _point_of(target)
+        is_following = self._cs_follow(target, speed, distance)
+        if is_following and (purpose or self.cs_purpose):
+            self._cs_set_purpose(purpose)
+        return is_following
+
+    def _cs_follow(self, target: Position, speed: float | None, distance: float) -> bool:
+        if (line := self._cs_line_to(target)) is None:
+            return False
+        x, y = goal = line[1]
         route, time = read_route(self.route), running.get().world_time
-        if dist(route.position(time), goal) <= distance and self.can_see(
-            target if self._has_intent else goal
-        ):
+        if dist(*line) <= distance and self.can_see(target if self._has_intent else goal):
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
             if arrives:
@@ -308,7 +344,7 @@ class Entity(Object):
             return True
         checked_speed = self._checked_speed(speed)
         if self._has_intent and self._cs_is_obstacle(target):
-            return self._cs_approach(goal, checked_speed)
+            return self._cs_approach(target, checked_speed)
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
@@ -364,9 +400,9 @@ class Entity(Object):
         is_square = tiles.resolution == 1 and 0 <= x < tiles.width and 0 <= y < tiles.height
         return self.DECLARATION.world.editable and is_square and not tiles.is_free(x, y)
 
-    def _sees_between_squares(self, other: Position) -> bool:
+    def _sees_between_squares(self, other: Position, start: Point, end: Point) -> bool:
         """Like `can_see`, without the square of an obstacle at either end. False if there is none."""
-        start, end = line = self.position, _point_of(other)
+        line = start, end
         if self._cs_is_blocking():
             start = edge_toward(center_of(start), end)
         if self._cs_is_obstacle(other):
@@ -375,15 +411,18 @@ class Entity(Object):
             end = edge_toward(center_of(end), start)
         return (start, end) != line and self.tiles.line_of_sight(*start, *end)
 
-    def _cs_approach(self, obstacle: Point, speed: float) -> bool:
+    def _cs_approach(self, obstacle: Position, speed: float) -> bool:
         """Walk to the nearest side of an obstacle that has a path, unless the route already ends at one."""
-        route, sides = read_route(self.route), sides_of(center_of(obstacle))
+        route = read_route(self.route)
         has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
-        return (route.destination in sides and has_speed) or self._walk_beside(obstacle, speed)
+        is_on_course = has_speed and any(route.destination in side for side in _sides_of(obstacle))
+        return is_on_course or self._walk_beside(obstacle, speed)
 
-    def _walk_beside(self, obstacle: Point, speed: float | None = None) -> bool:
-        sides = sorted(sides_of(center_of(obstacle)), key=self.distance_to)
-        return any(self.walk_to(*side, speed=speed) for side in sides)
+    def _walk_beside(self, obstacle: Position, speed: float | None = None) -> bool:
+        tiles = self.tiles
+        free = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
+        nearest = sorted((min(side, key=self.distance_to) for side in free if side), key=self.distance_to)
+        return any(self.walk_to(*point, speed=speed) for point in nearest)
 
     def _cs_is_blocking(self) -> bool:
         blocks = self.DECLARATION.blocks
@@ -391,13 +430,30 @@ class Entity(Object):
 
     def _cs_set_intent(self, intent: str) -> None:
         """Prepare for a new route. If the entity has arrived since the last tick, it is still told."""
-        if self.DECLARATION.blocks:
-            raise TypeError(
-                f"a {self.DECLARATION.name} has `blocks`, so it cannot move; remove it and spawn another"
-            )
+        if (declared := self.DECLARATION).size:
+            option = "`blocks`" if declared.blocks else "a `size`"
+            raise TypeError(f"a {declared.name} has {option}, so it cannot move; remove it and spawn another")
         if self._has_on_arrive and self.cs_intent == WALK and not self.is_moving:
-            cast(Context, running.get()).call(self, self.on_arrive)
+            cast(Context, running.get()).call(self, self.on_arrive, **self._cs_arrival())
         self.cs_intent = intent
+        if self.cs_purpose:
+            self.cs_purpose = ""
+
+    def _cs_set_purpose(self, purpose: str) -> None:
+        if not self._takes_purpose:
+            raise TypeError(
+                f"a {self.DECLARATION.name} would never learn the `purpose` of a walk; write "
+                'def on_arrive(self, ctx: Context, purpose: str = "")'
+            )
+        if not (isinstance(purpose, str) and len(purpose) <= MAX_PURPOSE_CHARS):
+            raise ValueError(
+                f"`purpose` must be a string of at most {MAX_PURPOSE_CHARS} characters, not {purpose!r:.80}"
+            )
+        self.cs_purpose = str.__str__(purpose)
+
+    def _cs_arrival(self) -> dict[str, Any]:
+        """Return the arguments of `on_arrive`."""
+        return {"purpose": self.cs_purpose} if self._takes_purpose else {}
 
     def _own_time(self, present: float) -> float:
         """Return the world time at which the entity's handlers run."""
@@ -428,11 +484,12 @@ class Entity(Object):
     def _remove(self, ctx: Context) -> None:
         self.remove()
 
-    def _cs_arrive(self, ctx: Context) -> None:
+    def _cs_arrive(self, ctx: Context, purpose: str = "") -> None:
         """Run `on_arrive` at the goal, even for an avatar whose handlers run behind the present."""
         handler = running.get()
         handler.world_time = max(handler.world_time, min(read_route(self.route).end, handler.present))
-        finished(self.on_arrive(ctx))  # type: ignore[func-returns-value]
+        arguments = {"purpose": purpose} if self._takes_purpose else {}
+        finished(self.on_arrive(ctx, **arguments))  # type: ignore[func-returns-value]
 
     def _cs_on_hit(self, ctx: Context, impact: bytes) -> None:
         projectile = running.get().entities.projectile(impact, self.zone, str(self.entity_id))
@@ -474,7 +531,7 @@ resolve_markers(Entity)
 
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
-    | {CLASS_SPEED, INTENT, "user", "input_ack", "input_source", "teleported_at"}
+    | {CLASS_SPEED, INTENT, PURPOSE, "user", "input_ack", "input_source", "teleported_at"}
     | {"cs_areas_due_at", "cs_input_lag_s", "cs_route_final_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
@@ -494,7 +551,7 @@ def create_entity(
         raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; omit it")
     handler = running.get()
     tiles = kind.DECLARATION.world.tiles(place)
-    if kind.DECLARATION.blocks:
+    if kind.DECLARATION.size:
         x, y = center_of(destination(tiles, at))
     else:
         x, y = landing_point(tiles, at, editable=kind.DECLARATION.world.editable)
@@ -508,6 +565,11 @@ def create_entity(
 
 def _landing_intent(tiles: TileMap, x: float, y: float) -> str:
     return "" if tiles.is_known(x, y) and tiles.is_free(x, y) else LAND
+
+
+def _sides_of(obstacle: Position) -> list[list[Point]]:
+    size = obstacle.DECLARATION.size if isinstance(obstacle, Entity) else None
+    return sides_of(center_of(_point_of(obstacle)), size or ONE_SQUARE)
 
 
 def _point_of(position: Position) -> Point:

@@ -9,6 +9,9 @@ from typing import Final
 
 INTENT: Final = "cs_intent"
 
+PURPOSE: Final = "cs_purpose"
+"""The field with the game's own name for a walk. Only kinds whose `on_arrive` takes a `purpose` have it."""
+
 WALK: Final = "walk"
 """The route ends at the goal, and `on_arrive` has not run yet."""
 

@@ -13,13 +13,10 @@ from weakref import WeakKeyDictionary
 from connserver.protocol.names import composed
 from connserver.protocol.routes import PRECISION
 from connserver.world.context import running
-from connserver.world.declarations import START, WorldDeclaration
+from connserver.world.declarations import START, WorldDeclaration, describe_bad_instance, is_instance_name
 from connserver.world.maps import CHUNK_TILES, MapObject, TileMap
 
 Point: TypeAlias = tuple[float, float]
-
-MAX_INSTANCE_CHARS: Final = 64
-"""With the names of the world and the map, this fits the name of a room, which inputs carry."""
 
 LANDING_RANGE: Final = 32
 """How far from the middle of a map a free tile is looked for."""
@@ -51,11 +48,8 @@ def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
         raise ValueError(
             f"world {world.name} has no map {map_name!r}; its maps: {', '.join(world.named_maps)}"
         )
-    if not (isinstance(instance, str) and len(instance) <= MAX_INSTANCE_CHARS and instance.isprintable()):
-        raise ValueError(
-            f"the name of an instance must be a string of at most {MAX_INSTANCE_CHARS} printable characters, "
-            f"not {instance!r:.80}"
-        )
+    if not is_instance_name(instance):
+        raise ValueError(describe_bad_instance(instance))
     stored = world.renamed_maps.stored(map_name)
     return f"{stored}/{composed(instance)}" if instance else stored
 

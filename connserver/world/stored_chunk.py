@@ -10,7 +10,7 @@ class StoredChunk(Object):
 
     `ground` is the generated chunk as it was at its first change, plus any tiles by which the map has grown
     since. It is empty for other maps. `changes` lie over that, or over the map's file. `blockers` lists the
-    entities that block its tiles, and is derived from them. With all three empty, the object has no effect.
+    entities that cover its tiles, and is derived from them. With all three empty, the object has no effect.
     """
 
     place: str

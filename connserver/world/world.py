@@ -17,6 +17,7 @@ from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RESERVED_PREFIXES
 from connserver.plugin.source_lines import SourceLine, caller
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
+from connserver.protocol.introspection import parameters_of
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world.avatar import Avatar
@@ -29,9 +30,11 @@ from connserver.world.declarations import (
     FixedWorld,
     FixedZoneGrid,
     FlightDeclaration,
+    InstanceDeclaration,
     WorldDeclaration,
 )
 from connserver.world.entity import Entity, create_entity
+from connserver.world.instance import Instance
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.maps.tile_ids import SAME_IDS
 from connserver.world.places import Point, checked_place
@@ -50,9 +53,13 @@ P = ParamSpec("P")
 E = TypeVar("E", bound=Entity)
 A = TypeVar("A", bound=Avatar)
 F = TypeVar("F", bound=Projectile)
+N = TypeVar("N", bound=Instance)
 
 MAX_ZONES: Final = 4_096
 """Per map. Finding the name of a zone takes as many hashes as the map has zones."""
+
+MAX_SIDE: Final = 16
+"""Of an entity's `size`. It is also at most half of `sight`, because players see it by its first tile."""
 
 _is_name = re.compile(r"[a-z][a-z0-9_-]{0,23}\Z").match
 _is_map_name = re.compile(r"[a-z0-9][a-z0-9_-]{0,23}\Z").match
@@ -67,8 +74,8 @@ class World(Generic[S]):
     * `bytes_per_s`: the budget for what one client is sent. In a crowd, distant entities update less often.
     * `zone_size`: the side of a zone in tiles. Zones are the units that are spread over the servers. It
       cannot change once entities exist.
-    * `instance_kept_s`: how long an instance keeps its entities without a player, for all maps or by map.
-      With `math.inf` they are kept forever.
+    * `instance_kept_s`: how long an instance is kept without a player, for all maps or by map. With
+      `math.inf`, or while it has an [owner](#instance), it is kept forever.
     * `editable`: whether handlers can [change tiles](../building.md). A generated map implies it.
     * `state`: the subclass of `WorldState` that holds world-wide state, such as the time of day.
 
@@ -159,6 +166,7 @@ class World(Generic[S]):
         lasts_s: float | None = None,
         blocks: bool | str = False,
         opaque: bool = True,
+        size: tuple[int, int] | None = None,
         schema: int = 1,
         undo: UndoPolicy = "reverse",
     ) -> Callable[[type[E]], type[E]]:
@@ -173,6 +181,8 @@ class World(Generic[S]):
         * `blocks`: each entity [makes its tile solid](../building.md#doors-and-other-blocking-entities),
           always or while the `nearby` field of this name is true. It cannot move.
         * `opaque`: whether it then also blocks the line of sight.
+        * `size`: the width and height of the tiles that each entity covers, right and down from its position.
+          It then cannot move, and `TileMap.entity_at` finds it. With `blocks`, the default is `(1, 1)`.
         * `schema` and `undo`: as in `@plugin.kind`.
         """
         source = caller()
@@ -181,8 +191,12 @@ class World(Generic[S]):
                 _check_range(source, f"entity {name}", option, seconds, 0, 1e9)
         if not (isinstance(blocks, (bool, str)) and isinstance(opaque, bool)):
             source.refuse(f"entity {name}: `blocks` must be a bool or the name of a field, `opaque` a bool")
-        if blocks and not self._declared.editable:
-            source.refuse(f"entity {name}: `blocks` changes the map; write World(…, editable=True)")
+        if (blocks or size is not None) and not self._declared.editable:
+            option = "`blocks` changes" if blocks else "`size` is stored with"
+            source.refuse(f"entity {name}: {option} the map; write World(…, editable=True)")
+        if size is not None:
+            size = _checked_size(source, name, size, self._declared.sight)
+            self._plugin.newest_features.append(f"entity {name} has a `size`")
         declared = EntityDeclaration(
             world=self._declared,
             name=name,
@@ -190,6 +204,7 @@ class World(Generic[S]):
             lasts_s=lasts_s,
             blocks=blocks,
             opaque=opaque,
+            size=size or ((1, 1) if blocks else None),
             source=source,
         )
 
@@ -227,6 +242,32 @@ class World(Generic[S]):
             self._register(cls, declared, schema, undo)
             self._add_handlers(cls)
             return cls
+
+        return declare
+
+    def instance(
+        self, name: str, *, map: str = "", schema: int = 1, undo: UndoPolicy = "reverse"
+    ) -> Callable[[type[N]], type[N]]:
+        """Register a subclass of `Instance` as the kind that holds the state and owner of a map's instances.
+
+        * `map`: by default the map that is called `name`, or else the world's only one.
+        * `schema` and `undo`: as in `@plugin.kind`.
+        """
+        source = caller()
+        map = map or (name if len(self.maps) > 1 else next(iter(self.maps)))
+        if map not in self.maps:
+            source.refuse(
+                f"instance {name}: world {self.name} has no map {map!r}; pass one of "
+                f"{', '.join(self.maps)} as map=…"
+            )
+        declared = InstanceDeclaration(world=self._declared, name=name, map=map, source=source)
+
+        def declare(cls: type[N]) -> type[N]:
+            if not (isinstance(cls, type) and issubclass(cls, Instance)) or issubclass(cls, Entity):
+                source.refuse(f"instance {name}: write class {getattr(cls, '__name__', 'X')}(Instance)")
+            cls.DECLARATION = declared
+            self._plugin.newest_features.append(f"the instances of the map {map} have a state")
+            return self._plugin.kind(name, schema=schema, undo=undo, fixed={"instance of": declared})(cls)
 
         return declare
 
@@ -329,7 +370,7 @@ class World(Generic[S]):
         return self._declared.tiles(checked_place(self._declared, map or next(iter(self.maps)), instance))
 
     def clear_instance(self, map: str, instance: str) -> None:
-        """Delete the entities and changed tiles of an instance. Players who are in it stay."""
+        """Delete the entities, changed tiles, state and owner of an instance. Players who are in it stay."""
         if not instance:
             raise ValueError("clear_instance needs the name of an instance; the shared map cannot be cleared")
         running.get().entities.clear_instance(self.name, checked_place(self._declared, map, instance))
@@ -345,6 +386,9 @@ class World(Generic[S]):
         # A released game can have a field or a client method of this name.
         is_handler = callable(cls.on_arrive) and declaration_of(cls, "on_arrive") is None
         cls._has_on_arrive = is_handler and cls.on_arrive is not Entity.on_arrive
+        cls._takes_purpose = cls._has_on_arrive and "purpose" in parameters_of(cls.on_arrive)
+        if cls._takes_purpose:
+            self._plugin.newest_features.append(f"{declared.name}.on_arrive has the parameter `purpose`")
         cls._has_intent = cls._has_on_arrive or self._declared.editable
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
         if issubclass(cls, Avatar):
@@ -377,18 +421,25 @@ class World(Generic[S]):
             return {**tiles.chunk(x, y), "digest": digests[map]}
 
         def delete_avatar(ctx: Context, user: str) -> None:
-            if oid := running.get().entities.avatar_of(self.name, ctx.objects.user(user)):
+            entities, places = running.get().entities, []
+            if oid := entities.avatar_of(self.name, ctx.objects.user(user)):
                 if ctx.level >= FeatureLevel.RETRIES:
                     ctx.call(oid, avatar._cs_delete)
                 else:  # separate calls, so that the avatar is deleted even if the game's handler fails
                     ctx.call(oid, avatar.on_delete)
                     ctx.call(oid, avatar._remove)
-                for map_name in self.maps:
-                    self.clear_instance(map_name, Ref(oid))
+                places = [checked_place(self._declared, map_name, Ref(oid)) for map_name in self.maps]
+            entities.delete_instances(self.name, ctx.objects.user(user), places)
 
         def export_avatar(ctx: Context, me: Object) -> dict[str, Any]:
-            oid = running.get().entities.avatar_of(self.name, me)
-            return {avatar.DECLARATION.name: ctx.call(oid, avatar._export)} if oid else {}
+            entities = running.get().entities
+            oid = entities.avatar_of(self.name, me)
+            export = {avatar.DECLARATION.name: ctx.call(oid, avatar._export)} if oid else {}
+            for cls, name in entities.owned_instances(self.name, me):
+                export[f"{cls.DECLARATION.map}/{name}"] = ctx.call(
+                    ctx.objects.named(cls, name), cls._cs_export
+                )
+            return export
 
         self._plugin.method(f"{self.name}.chunk")(chunk)
         for handler, declare in (
@@ -444,6 +495,17 @@ def _check_options(world: WorldDeclaration) -> None:
             source.refuse(
                 f"{label}: the map {name!r} would have more than {MAX_ZONES} zones; raise `zone_size`"
             )
+
+
+def _checked_size(source: SourceLine, name: str, size: tuple[int, int], sight: float) -> tuple[int, int]:
+    sides = size if isinstance(size, (tuple, list)) else ()
+    if len(sides) != 2 or not all(type(side) is int and 1 <= side <= MAX_SIDE for side in sides):
+        source.refuse(
+            f"entity {name}: `size` must be (width, height), each from 1 to {MAX_SIDE}, not {size!r:.80}"
+        )
+    if max(size) > max(sight / 2, 1):
+        source.refuse(f"entity {name}: with size={size}, the world needs sight={2 * max(size)} or more")
+    return size[0], size[1]
 
 
 def _check_range(source: SourceLine, label: str, option: str, value: float, low: float, high: float) -> None:

@@ -24,7 +24,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.protocol.objects import Object
-from connserver.world import Entity, WorldState
+from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
@@ -100,7 +100,7 @@ def _build(
         for http in plugin.http_routes:
             add_http(http, plugin, table)
     for plugin in listed:
-        add_worlds(plugin, table)
+        add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
     _check_visible(table, kinds)
@@ -313,7 +313,7 @@ def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]
         if (
             any(field.shared and not field.shared.is_inherited for field in kind.shared)
             and kind.name != table.kinds.user
-            and not issubclass(kind.cls, RoomObject | WorldState)
+            and not issubclass(kind.cls, RoomObject | WorldState | Instance)
         ):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "

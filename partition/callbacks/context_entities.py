@@ -16,19 +16,29 @@ from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import to_units
-from connserver.world import Avatar, Entity, Projectile
+from connserver.world import Avatar, Entity, Instance, Projectile
 from connserver.world.entity import SERVER_FIELDS
+from connserver.world.places import split_place
 from partition.callbacks.context_objects import with_references
-from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, Track, WakeEntity
+from partition.callbacks.effects import (
+    ClearInstance,
+    ClearInstancesOf,
+    EmitEvent,
+    SendToEntity,
+    Track,
+    WakeEntity,
+)
 from partition.callbacks.environment import Zones
 from partition.callbacks.projectiles import new_launch, read_impact
 from partition.callbacks.world_table import EntityKind
+from partition.objects.kinds import Kinds
 from partition.objects.references import oid_of
 
 if TYPE_CHECKING:
     from partition.callbacks.context import RunContext
 
 E = TypeVar("E", bound=Entity)
+N = TypeVar("N", bound=Instance)
 
 MAX_EVENT_BYTES: Final = 1_024
 
@@ -69,8 +79,8 @@ class RunEntities(Struct, gc=False):
         values = {"entity_id": _NO_ID, **with_references(fields)}
         entity = cast(E, context.transaction.create(declared.kind, values, known_id and known_id.oid))
         entity.entity_id = Ref(entity._oid)
-        if declared.declared.blocks:
-            self._set_blocking(entity, True)
+        if declared.declared.size:
+            self._set_footprint(entity, True)
         if declared.declared.lasts_s is not None:
             context.timer(EXPIRY_TIMER, entity).set(Entity._remove, after_s=declared.declared.lasts_s)
         if "on_spawn" in declared.hooks and not declared.is_avatar:
@@ -85,20 +95,16 @@ class RunEntities(Struct, gc=False):
         else:
             self.require_own(entity, "be removed")
             transaction.delete(entity._oid)
-        if entity.DECLARATION.blocks:
-            self._set_blocking(entity, False)
+        if entity.DECLARATION.size:
+            self._set_footprint(entity, False)
 
-    def _set_blocking(self, entity: Entity, is_blocking: bool) -> None:
-        """Change a blocker's tile in this transaction if the handler can. Otherwise its zone reports it."""
+    def _set_footprint(self, entity: Entity, is_present: bool) -> None:
+        """Change an entity's tiles in this transaction if possible. Otherwise its zone reports them."""
         context, world = self._context, entity.DECLARATION.world
-        if (
-            context.can_restart
-            and entity.map in world.named_maps
-            and (not is_blocking or entity._cs_is_blocking())
-        ):
+        if context.can_restart and entity.map in world.named_maps:
             context.terrain(world.name, entity.place)
             assert context.participant is not None
-            context.participant.set_blocking(entity, is_blocking)
+            context.participant.set_footprint(entity, is_present)
 
     def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
         """See `Entity.emit`."""
@@ -160,15 +166,42 @@ class RunEntities(Struct, gc=False):
         """See `World.clear_instance`."""
         self._context.add(ClearInstance(f"{world}:{place}"))
 
+    def instance_of(self, entity: Entity, kind: type[N]) -> N | None:
+        """See `Instance.of`."""
+        context, world = self._context, entity.DECLARATION.world.name
+        self.require_own(entity, "reach the state of its instance")
+        state, zone = context.plugins.worlds[world].instance_at(entity.place), f"{world}:{entity.place}"
+        if state is None or not issubclass(state.cls, kind):
+            return None
+        if entity.zone != zone:
+            raise TypeError(
+                f"this {entity.DECLARATION.name} is offline or has yet to arrive, so {kind.__name__}.of "
+                f"cannot reach its instance; call or borrow ctx.objects.named({state.cls.__name__}, name)"
+            )
+        live = context.objects.get(oid := state.id_of(zone))
+        return cast(N, live or context.transaction.create(state.kind, {}, oid, entity.instance))
+
+    def owned_instances(self, world: str, user: Target) -> list[tuple[type[Instance], str]]:
+        """Return the class and name of each instance that a user owns."""
+        zones, declared = self._zones.instances_of(world, oid_of(user)), self._context.plugins.worlds[world]
+        places = [zone.partition(":")[2] for zone, is_owner in zones.items() if is_owner]
+        return [(state.cls, split_place(at)[1]) for at in places if (state := declared.instance_at(at))]
+
+    def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
+        """Clear the instances of a deleted user."""
+        if (named := tuple(places)) or self._zones.instances_of(world, oid_of(user)):
+            self._context.add(ClearInstancesOf(world, oid_of(user), named))
+
+    def export_instance(self, state: Instance) -> dict[str, Any]:
+        """Return the state, entities and changed tiles of an instance."""
+        declared = state.DECLARATION
+        contents = self._zones.export_contents(declared.world.name, declared.zone_named(state.named))
+        return {"fields": exported_fields(state, self._context.plugins.kinds), **contents}
+
     def export(self, entity: Entity) -> dict[str, Any]:
         """Return the fields that the game has declared, except sensitive ones."""
-        fields = self._context.plugins.kinds.of_class(type(entity)).fields
-        names = [name for name in fields if name not in SERVER_FIELDS and not fields[name].sensitive]
-        return {
-            "fields": {name: getattr(entity, name) for name in names},
-            "map": entity.map,
-            "position": entity.position,
-        }
+        fields = exported_fields(entity, self._context.plugins.kinds)
+        return {"fields": fields, "map": entity.map, "position": entity.position}
 
     def avatar_of(self, world: str, user: Target) -> int:
         """Return the ID of a user's avatar if it has one, or 0."""
@@ -183,6 +216,15 @@ class RunEntities(Struct, gc=False):
             raise TypeError(
                 f"another entity cannot {what} here; run one of its methods with self.send or ctx.call"
             )
+
+
+def exported_fields(live: Object, kinds: Kinds) -> dict[str, Any]:
+    """Return the fields that the game has declared, except sensitive ones."""
+    hidden = SERVER_FIELDS if isinstance(live, Entity) else ()
+    fields = kinds.of_class(type(live)).fields.values()
+    return {
+        each.name: getattr(live, each.name) for each in fields if not (each.sensitive or each.name in hidden)
+    }
 
 
 def _id_of(target: Target) -> str:

@@ -9,9 +9,10 @@ from connserver.errors import InvalidName, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Objects, Target
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
+from connserver.protocol.names import composed
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
-from connserver.world import Entity
+from connserver.world import Entity, Instance
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import USER, Kind
 from partition.objects.queries import Query, require_field
@@ -108,7 +109,8 @@ class RunObjects(Objects):
         return cast("list[K]", query.page(order_by, limit, after))
 
     def named(self, kind: type[K], name: str, /) -> Ref[K]:
-        return Ref(self._named_id(self._kind(kind), name), name)
+        oid = self._named_id(self._kind(kind), name)
+        return Ref(oid, composed(name) if issubclass(kind, Instance) else name)
 
     def user(self, name: str, /) -> Ref[Any]:
         return Ref(named_id(USER, name), name) if len(str(name)) <= USER_NAME_CHARS else Ref(NOBODY)
@@ -122,6 +124,11 @@ class RunObjects(Objects):
         kind = self._kind(cls)
         if kind.name in self._plugins.rooms:
             raise TypeError(f'a room is created when a user joins: use ctx.room("{kind.name}").join(…)')
+        if issubclass(cls, Instance):
+            raise TypeError(
+                f"the server creates the state of an instance: use {cls.__name__}.of(entity), or call "
+                f"{cls.__name__}.claim on ctx.objects.named({cls.__name__}, name)"
+            )
         return kind
 
     def _named_id(self, kind: Kind, name: str) -> ObjectId:
@@ -131,13 +138,15 @@ class RunObjects(Objects):
 def id_of_named(kind: Kind, plugins: PluginTable, name: str) -> ObjectId:
     """The id of the object with this kind and name. The kind's name does not count for user objects.
 
-    The object of a room is in the partition of its room, whose name it has.
+    The object of a room or an instance is in the partition of that room or instance, whose name it has.
     """
     if not isinstance(name, str) or not name:
         error = InvalidName if isinstance(name, str) else ValueError
         raise error(f"the name of an object must be a non-empty string, not {name!r}")
     if kind.name in plugins.rooms:
         return room_object_id(name)
+    if issubclass(kind.cls, Instance):
+        return kind.cls.DECLARATION.id_at(kind.cls.DECLARATION.zone_named(name))
     return named_id(USER if kind.name == plugins.user_kind else kind.name, name)
 
 

@@ -273,6 +273,14 @@ class ClearInstance(Struct, frozen=True):
     zone: str
 
 
+class ClearInstancesOf(Struct, frozen=True):
+    """Deletes the instances that a deleted user has owned, and those `places` that have no other owner."""
+
+    world: str
+    user: int
+    places: tuple[str, ...]
+
+
 class Track(Struct, frozen=True):
     """`avatar.track(…)`: replaces the entities that a user tracks in a world."""
 
@@ -312,6 +320,7 @@ CallEffect: TypeAlias = (
     | Track
     | WakeEntity
     | ClearInstance
+    | ClearInstancesOf
 )
 
 

@@ -69,8 +69,8 @@ class Terrain(Protocol):
 class TileUse(Participant, Protocol):
     """The tiles that a running handler has read and changed."""
 
-    def set_blocking(self, entity: Entity, is_blocking: bool) -> None:
-        """Let an entity that the handler has spawned block its tile, or free that of one that it removes."""
+    def set_footprint(self, entity: Entity, is_present: bool) -> None:
+        """Let an entity that the handler spawns cover its tiles, or free those of one that it removes."""
 
 
 class Terrains(Protocol):
@@ -106,6 +106,12 @@ class Zones(Protocol):
 
     def world_state(self, world: str) -> WorldState:
         """See `World.state`."""
+
+    def instances_of(self, world: str, user: int) -> dict[str, bool]:
+        """Return the zones that are deleted with a user of this group, and whether it is their owner."""
+
+    def export_contents(self, world: str, zone: str) -> dict[str, Any]:
+        """Return the entities and changed tiles of an instance of this group."""
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -23,7 +23,7 @@ from connserver.plugin.source_lines import SourceLine, source_of_attribute
 from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
-from connserver.world.intents import INTENT
+from connserver.world.intents import INTENT, PURPOSE
 from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
 from partition.callbacks.signatures import type_hints
@@ -179,6 +179,8 @@ def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dic
         fields[name] = replace(field, transient=transient, shared=shared, sensitive=sensitive)
     if issubclass(cls, Entity) and cls._has_intent:
         fields[INTENT] = Field(INTENT, field_type(str), "", transient=True)
+        if cls._takes_purpose:
+            fields[PURPOSE] = Field(PURPOSE, field_type(str), "", transient=True)
     return fields
 
 

@@ -24,7 +24,7 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from connserver.world import Entity, WorldState
+from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.world_table import EntityKind, WorldKind
@@ -367,11 +367,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
             method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
             method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
-        elif isinstance(owner, (Entity, WorldState)):
+        elif isinstance(owner, (Entity, WorldState, Instance)):
             method = self.by_function.get(getattr(callback, "__func__", None))
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject | Entity | WorldState):
+        if method is None and isinstance(owner, RoomObject | Entity | WorldState | Instance):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"

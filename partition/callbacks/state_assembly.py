@@ -1,18 +1,22 @@
-"""Checks the kind of a world's state, and builds the class of its read-only copies."""
+"""Checks the kinds that hold the state of a world or of its instances, and builds read-only copies."""
 
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterable, Mapping
+from typing import get_type_hints
 
 from msgspec.structs import replace
 
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.ids import named_id
 from connserver.protocol.objects import Object, copied
+from connserver.protocol.references import Ref
+from connserver.world import Instance
 from connserver.world.declarations import WorldDeclaration
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Method
-from partition.callbacks.world_table import StateKind
+from partition.callbacks.world_table import InstanceKind, StateKind
 from partition.objects.kinds import Kind
 
 
@@ -26,11 +30,47 @@ def state_kind(world: WorldDeclaration, kind: Kind, on_start: Method) -> StateKi
                 f"{label}, which every group stores, so {name!r} cannot be transient or sensitive; declare "
                 "an ordinary field, which clients do not see either"
             )
+    _refuse_other_hooks(kind, label)
+    creating = replace(on_start, signature=replace(on_start.signature, me=kind.cls))
+    return StateKind(world.name, named_id(kind.name, world.name), kind, _read_only_class(kind), creating)
+
+
+def instance_kind(cls: type[Instance], kind: Kind, methods: Mapping[str, Method]) -> InstanceKind:
+    """Prepare a subclass of `Instance`. Raises PluginLoadError if it does not fit."""
+    label, source = f"kind {kind.name} is the state of an instance", cls.DECLARATION.source
+    require_defaults(kind, source, label)
+    _refuse_other_hooks(kind, label)
+    owner = kind.fields["owner"]
+    if get_type_hints(cls)["owner"] != Ref[Object] | None or owner.transient or owner.default is not None:
+        source.refuse(f"{label}, which inherits the field `owner`; give your own field another name")
+    is_started = cls.on_start is not Instance.on_start
+    return InstanceKind(
+        kind, cls, {name: each for name, each in methods.items() if is_started or name != "on_start"}
+    )
+
+
+def by_map(instances: Iterable[InstanceKind], state: StateKind | None) -> dict[str, InstanceKind]:
+    """Return a world's kinds of instances by their stored maps. Raises PluginLoadError if they conflict."""
+    kinds: dict[str, InstanceKind] = {}
+    taken = {field.name for field in state.kind.shared} if state is not None else set()
+    for instance in instances:
+        declared = instance.cls.DECLARATION
+        if (other := kinds.setdefault(declared.stored_map, instance)) is not instance:
+            declared.source.refuse(
+                f"instance {declared.name}: the map {declared.map} already has {other.cls.__name__}; keep one"
+            )
+        if clashes := sorted(taken & {field.name for field in instance.kind.shared}):
+            declared.source.refuse(
+                f"instance {declared.name}: the world's state also has a shared field {clashes[0]!r}, and "
+                "clients read both as world.state; rename one"
+            )
+    return kinds
+
+
+def _refuse_other_hooks(kind: Kind, label: str) -> None:
     for name, function in inspect.getmembers(kind.cls, inspect.isfunction):
         if name == "think" or (name.startswith("on_") and name != "on_start"):
             source_of(function).refuse(f"{label}, so the server never calls {name}; set a timer in on_start")
-    creating = replace(on_start, signature=replace(on_start.signature, me=kind.cls))
-    return StateKind(world.name, named_id(kind.name, world.name), kind, _read_only_class(kind), creating)
 
 
 def _read_only_class(kind: Kind) -> type[Object]:

@@ -14,15 +14,17 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod
-from connserver.plugin.source_lines import source_of, source_of_attribute
+from connserver.plugin.source_lines import SourceLine, source_of, source_of_attribute
 from connserver.protocol.introspection import parameters_of
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import array_header
-from connserver.world import Avatar, Entity, Projectile, WorldState
+from connserver.world import Avatar, Entity, Instance, Projectile, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
+from partition.callbacks.arguments import Signature
 from partition.callbacks.entity_copies import read_only_class
+from partition.callbacks.generator_checks import warn_of_randomness
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
@@ -30,7 +32,7 @@ from partition.callbacks.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.signatures import read_room_signature
 from partition.callbacks.spawn_points import read_spawn_points
-from partition.callbacks.state_assembly import state_kind
+from partition.callbacks.state_assembly import by_map, instance_kind, state_kind
 from partition.callbacks.world_runs import WorldRuns
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import Kind
@@ -38,12 +40,14 @@ from partition.objects.kinds import Kind
 HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
 """The handlers with the parameters `(self, ctx)` that the server calls."""
 AREA_HOOKS: Final = ("on_enter_area", "on_exit_area")
+CREATING: Final = ("claim", "_cs_create")
+"""The methods of an `Instance` that create it."""
 
 MAX_KINDS: Final = 128
 """Per world, so that the number of a kind takes one byte."""
 
 
-def add_worlds(plugin: Plugin, table: PluginTable) -> None:
+def add_worlds(plugin: Plugin, table: PluginTable, *, is_running: bool) -> None:
     """Add the worlds of a plugin's entities. Raises PluginLoadError if something does not fit."""
     by_world: dict[int, list[EntityKind]] = {}
     for declared in plugin.kinds:
@@ -53,9 +57,13 @@ def add_worlds(plugin: Plugin, table: PluginTable) -> None:
                 declared.source.refuse(f"kind {declared.name}: declare an entity with @world.entity")
             kinds = by_world.setdefault(id(cls.DECLARATION.world), [])
             kinds.append(_entity_kind(cls, len(kinds), plugin, table))
+        elif issubclass(cls, Instance) and "DECLARATION" not in vars(cls):
+            declared.source.refuse(f"kind {declared.name}: declare an Instance with @world.instance")
     for kinds in by_world.values():
         with log_as(plugin.name, plugin.version):  # so that `dev` shows the warnings
             _add_world(kinds, plugin, table)
+            if not is_running:  # a failover must not wait for the game's generator
+                warn_of_randomness(kinds[0].declared.world)
     states = {world.declared.state for world in table.worlds.values()}
     for declared in plugin.kinds:
         if issubclass(declared.cls, WorldState) and declared.cls not in states:
@@ -63,6 +71,8 @@ def add_worlds(plugin: Plugin, table: PluginTable) -> None:
                 f"kind {declared.name} is the state of no world; pass state={declared.cls.__name__} to a "
                 "World that has an avatar"
             )
+        if issubclass(cls := declared.cls, Instance) and cls.DECLARATION.world.name not in table.worlds:
+            declared.source.refuse(f"instance {declared.name}: its world has no avatar; declare one")
 
 
 def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:
@@ -88,6 +98,11 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         state = state_kind(
             declared, stored, _add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
         )
+    instances = [
+        instance_kind(cls, kind, _add_internal_methods(cls, kind, plugin, table))
+        for kind in table.kinds.by_name.values()
+        if issubclass(cls := kind.cls, Instance) and cls.DECLARATION.world is declared
+    ]
     table.interceptor = WorldRuns()
     table.worlds[name] = WorldKind(
         declared=declared,
@@ -95,6 +110,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         avatar=avatar,
         methods=methods,
         state=state,
+        instances=by_map(instances, state),
         spawn_points=read_spawn_points(declared, kinds),
         row_format=crc32(repr((schema, declared.sight)).encode()),
     )
@@ -178,7 +194,7 @@ def _add_internal_methods(
 ) -> dict[str, Method]:
     """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
     methods = {}
-    base = WorldState if issubclass(cls, WorldState) else Entity
+    base = next(base for base in (WorldState, Instance, Entity) if issubclass(cls, base))
     for attribute, function in inspect.getmembers(cls, inspect.isfunction):
         is_hook = attribute in (*HOOKS, "on_start") and hasattr(
             Avatar if issubclass(cls, Avatar) else base, attribute
@@ -193,8 +209,8 @@ def _add_internal_methods(
             if is_hook:
                 raise
             continue  # a helper, with parameters that cannot be stored
-        if is_hook and (signature.parameters or signature.takes_result):
-            source.refuse(f"{label}: its parameters must be (self, ctx)")
+        if is_hook:
+            _check_hook(attribute, signature, label, source)
         owners = [owner for owner in cls.__mro__ if attribute in vars(owner)]
         # It runs on every class that shares the method, and calls that class's override.
         target = owners[-1] if issubclass(owners[-1], Object) else base
@@ -206,11 +222,19 @@ def _add_internal_methods(
             attribute=attribute,
             source=source,
             signature=replace(signature, me=target),
+            create=base is Instance and attribute in CREATING,
         )
         for owner in owners:
             if inspect.isfunction(vars(owner)[attribute]):
                 table.by_function.setdefault(vars(owner)[attribute], method)
     return methods
+
+
+def _check_hook(attribute: str, signature: Signature, label: str, source: SourceLine) -> None:
+    allowed = ["purpose"] if attribute == "on_arrive" else []
+    if signature.takes_result or [parameter.name for parameter in signature.parameters] not in ([], allowed):
+        other = ' or (self, ctx, purpose: str = "")' if allowed else ""
+        source.refuse(f"{label}: its parameters must be (self, ctx){other}")
 
 
 def _calling(attribute: str) -> Callable[..., Any]:

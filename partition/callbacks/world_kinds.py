@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from connserver.limits import NEARBY_BYTES, WORLD_STATE_BYTES
-from connserver.world import Entity, WorldState
+from connserver.world import Entity, Instance, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.speed import refresh_speed
@@ -24,12 +24,19 @@ STATE_LIMIT: Final = SizeLimit(
     "kind {kind}: its fields have {size} bytes, and at most {limit} are allowed, because every change sends "
     "a WorldState to all groups; keep large data in another object",
 )
+INSTANCE_LIMIT: Final = SizeLimit(
+    WORLD_STATE_BYTES,
+    "instance {kind}: its `shared` fields have {size} bytes, and at most {limit} are allowed, because every "
+    "change sends them to all its players; keep large data in a field without `shared`",
+)
 
 
 def with_world_options(kind: Kind) -> Kind:
-    """Return the kind with the options of an entity or of a world's state, if it is one."""
+    """Return the kind with the options of an entity or of the state of a world or instance, if it is one."""
     if issubclass(kind.cls, WorldState):
         return replace(kind, public=kind.stored, public_limit=STATE_LIMIT)
+    if issubclass(kind.cls, Instance):
+        return replace(kind, public=tuple(field.name for field in kind.shared), public_limit=INSTANCE_LIMIT)
     if not issubclass(kind.cls, Entity):
         return kind
     public = visible_fields(kind.cls, public=True)

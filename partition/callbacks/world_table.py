@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from types import UnionType
 from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Projectile
+from connserver.world import Entity, Instance, Projectile
 from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
 from connserver.world.maps.chunks import OPAQUE, SOLID
 from partition.objects.kinds import Kind
@@ -88,11 +89,24 @@ class StateKind(Struct, frozen=True, eq=False):
     on_start: Method
 
 
-class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
+class InstanceKind(Struct, frozen=True, eq=False):
+    """The `Instance` of a map. `methods` has those that the server calls, by their names in the class."""
+
+    kind: Kind
+    cls: type[Instance]
+    methods: Mapping[str, Method]
+
+    def id_of(self, zone: str) -> int:
+        """Return the ID of an instance's state."""
+        return self.cls.DECLARATION.id_at(zone)
+
+
+class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
     """A world.
 
     * `methods`: the avatar's methods that clients call, by name.
     * `spawn_points`: by map, from left to right.
+    * `instances`: by the stored name of their map.
     * `row_format`: a checksum of the layout of rows. During a reload, it differs between groups.
     """
 
@@ -103,14 +117,28 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     spawn_points: Mapping[str, tuple[SpawnPoint, ...]]
     row_format: int
     state: StateKind | None = None
+    instances: Mapping[str, InstanceKind] = field(default_factory=dict)
 
-    @property
-    def blocking_flags(self) -> dict[str, int]:
-        """What its kinds with `blocks` add to the flags of their tiles, by name."""
-        declared = (kind.declared for kind in self.kinds)
-        return {
-            each.stored_name: SOLID | OPAQUE if each.opaque else SOLID for each in declared if each.blocks
-        }
+    def instance_at(self, place: str) -> InstanceKind | None:
+        """Return the kind of a place's state, if it is an instance that has one."""
+        map_name, _, instance = place.partition("/")
+        return self.instances.get(map_name) if instance else None
+
+    @cached_property
+    def listed_kinds(self) -> dict[str, tuple[EntityKind, int]]:
+        """The kinds that cover tiles, with what they add to their flags, by their names in chunks."""
+        listed = {}
+        for kind in self.kinds:
+            if (declared := kind.declared).blocks:
+                listed[declared.listed_as(True)] = kind, SOLID | OPAQUE if declared.opaque else SOLID
+            if declared.size and declared.blocks is not True:
+                listed[declared.listed_as(False)] = kind, 0
+        return listed
+
+    @cached_property
+    def overhang(self) -> int:
+        """How many tiles its largest kind extends beyond the tile of its position."""
+        return max(max(kind.declared.size or (1,)) for kind in self.kinds) - 1
 
     @property
     def new_features(self) -> list[str]:

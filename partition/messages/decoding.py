@@ -67,9 +67,11 @@ from partition.messages.world_operations import (
     GhostsWanted,
     Handover,
     LocateEntities,
+    OwnerMissing,
     ReplicateState,
     SetBlockers,
     SetController,
+    SetOwnership,
     SetTracked,
     Sightings,
     StartFlight,
@@ -84,7 +86,7 @@ Known: TypeAlias = (
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
-    | StartFlight
+    | StartFlight | SetOwnership | OwnerMissing
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
     | RoomHook | ObjectDeleted | BacklogFull
     | ChunksWanted | ChunkReplicas | SetBlockers

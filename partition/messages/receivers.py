@@ -49,6 +49,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             | world.GhostsWanted()
             | world.EntityMessage()
             | world.StartFlight()
+            | world.OwnerMissing()
         ):
             return named_id("room", operation.zone)
         case world.ChunksWanted():
@@ -57,6 +58,8 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.entities[0][1]
         case world.ChunkReplicas() | world.Sightings() | op.ObjectDeleted():
             return operation.to
+        case world.SetOwnership():
+            return operation.holder
         case world.StateWanted():
             return operation.oid
         case world.ReplicateState():

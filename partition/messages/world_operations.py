@@ -40,12 +40,21 @@ class TimerInTransit(Record, omit_defaults=True):
     every_s: float = 0.0
 
 
+class Stretch(Row, gc=False):
+    """The part of a packed route that an entity has walked between two times."""
+
+    route: bytes
+    since: float
+    until: float
+
+
 class Handover(Operation, tag="entity.handover", kw_only=True):
     """An entity on its way from a zone to its home or, if `body` is set, from its home to `zone`.
 
     `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is parked.
     `transients` is the packed map of its transient fields. `user` and `controller` are for avatars, and so
-    is `tracked`, the positions that the player was last sent.
+    is `tracked`, the positions that the player was last sent. `trail` is where it has walked on tiles that
+    their group has yet to confirm.
     """
 
     entity: int
@@ -64,6 +73,7 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     controller: Controller | None = None
     tracked: bytes = b""
     loan: Loan | None = None
+    trail: list[Stretch] = field(default_factory=list)
 
 
 class CallEntity(Operation, tag="entity.call"):
@@ -142,9 +152,32 @@ class Sightings(Operation, tag="entity.sightings"):
 
 
 class ClearZone(Operation, tag="zone.clear"):
-    """Deletes the entities of an instance."""
+    """Deletes an instance. If that is for a `deleted_user`, one with another owner stays."""
 
     zone: str
+    deleted_user: int = 0
+    caller: Caller | None = None
+
+
+class SetOwnership(Operation, tag="instance.ownership"):
+    """Tells the home of the avatar `holder` whether an instance is deleted with its user.
+
+    `owner` is that user, unless the instance is only named after the avatar. `former` is its previous owner.
+    """
+
+    holder: int
+    zone: str
+    is_held: bool = True
+    owner: int = 0
+    former: int = 0
+
+
+class OwnerMissing(Operation, tag="instance.owner.missing"):
+    """Answers a `SetOwnership` whose `owner` is no user."""
+
+    zone: str
+    owner: int
+    former: int
 
 
 class GhostRow(Row, gc=False):
@@ -202,18 +235,29 @@ class ChunksWanted(Operation, tag="chunks.wanted"):
 
 
 class ChunkReplicas(Operation, tag="chunks.replicas"):
-    """The ID, ground, changes and blockers of chunks, for the subscriber `to`. It is volatile."""
+    """The ID, ground, changes and blockers of chunks, for the subscriber `to`. It is volatile.
+
+    An answer to `ChunksWanted` says that these chunks, and the replicas `unchanged`, were current at the time
+    `at`. A single change has the checksum of the version that it `replaces`, and `at` is when it applied.
+    """
 
     to: int
     chunks: list[tuple[int, bytes, bytes, bytes]]
+    at: float = 0.0
+    unchanged: list[int] = field(default_factory=list)
+    replaces: int | None = None
 
 
 class SetBlockers(Operation, tag="chunk.blockers"):
-    """Lists entities as the blockers of a chunk's tiles, or with None removes them. The last item wins."""
+    """Lists entities as covering a chunk's tiles since the time `at`, or with None removes them.
+
+    An item without tiles removes only a listing of its name, because a newer one may have overtaken it.
+    """
 
     chunk: int
     name: ChunkName
     blockers: list[tuple[int, Blocker | None]]
+    at: float = 0.0
 
 
 class StartFlight(Operation, tag="zone.flight"):

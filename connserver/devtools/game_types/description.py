@@ -28,7 +28,6 @@ from connserver.protocol.annotations import (
 from connserver.protocol.constraints import is_pydantic_field
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.world_table import EntityKind, WorldKind
-from partition.objects.kinds import Kind
 
 RESERVED_CLASS_NAMES: Final = frozenset(
     {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
@@ -150,11 +149,26 @@ class _Reader:
             avatar=avatar.declared.name,
             own=self._entity(avatar, "Own", (*avatar.public, *avatar.private)),
             methods=tuple(methods),
-            state=self._state(world.state.kind) if world.state else "",
+            state=self._state(world),
         )
 
-    def _state(self, kind: Kind) -> str:
-        return self._shared(class_name(self._table.renamed_kinds.current(kind.name)), kind)
+    def _state(self, world: WorldKind) -> str:
+        """Register the record of a world's state. The fields of its instances are optional."""
+        members = {
+            member.name: replace(member, is_optional=True)
+            for each in world.instances.values()
+            for member in self._shared_members(each.kind)
+        }
+        if world.state is not None:
+            name = class_name(self._table.renamed_kinds.current(world.state.kind.name))
+            return self._shapes.add(
+                f"{name}Shared", (*self._shared_members(world.state.kind), *members.values())
+            ).name
+        return (
+            self._shapes.add(f"{class_name(world.name)}Shared", tuple(members.values())).name
+            if members
+            else ""
+        )
 
     def _entity(self, kind: EntityKind, suffix: str, fields: tuple[str, ...]) -> str:
         """Register the record of these fields of a kind of entity, and return its name."""
@@ -198,13 +212,15 @@ class _Reader:
         """Register the record of a kind's shared fields, and return its name. Role-restricted ones are
         optional.
         """
+        return self._shapes.add(f"{owner}Shared", self._shared_members(kind)).name
+
+    def _shared_members(self, kind: Any) -> tuple[Member, ...]:
         hints = typing.get_type_hints(kind.cls)
         fields = [field for field in kind.fields.values() if field.shared is not None]
-        members = [
+        return tuple(
             Member(field.name, self._shapes.of(hints[field.name]), bool(field.shared.roles))
             for field in fields
-        ]
-        return self._shapes.add(f"{owner}Shared", tuple(members)).name
+        )
 
     def _method(self, name: str, function: Callable[..., Any], leading: int) -> Method:
         """Describe a callback, skipping the `leading` parameters that the server supplies."""

@@ -40,7 +40,7 @@ Changes: TypeAlias = dict[str, list[int | None]]
 _UNCHANGED: Final[list[int | None]] = [None] * CHUNK_AREA
 
 Blocker: TypeAlias = tuple[str, list[int]]
-"""The kind of a blocking entity, and the indexes of its tiles."""
+"""How an entity that covers tiles is listed (see `EntityDeclaration.listed_as`), and their indexes."""
 
 
 class Ground(Struct, array_like=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import ceil, floor, hypot
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from connserver.protocol.routes import PRECISION, to_units
 from connserver.world.maps.grid import MAX_SEARCH_TILES
@@ -85,6 +85,9 @@ class SceneQueries:
         if not self._contains(x, y):
             raise ValueError(f"({x}, {y}) is outside the map, which has {self.width} × {self.height} units")
         self._grid.set_tile(layer, x * self.resolution, y * self.resolution, tile)
+
+    def entity_at(self, x: float, y: float, kind: Any = None) -> Any:
+        return self._grid.entity_at(x * self.resolution, y * self.resolution, kind)
 
     def is_known(self, x: float, y: float) -> bool:
         return self._grid.is_known(x * self.resolution, y * self.resolution)

@@ -9,8 +9,10 @@ from functools import lru_cache, partial
 from hashlib import sha256
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, NoReturn, Self, cast
+from typing import Any, Final, NoReturn, Self, TypeVar, cast
 
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
 from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, check_size
@@ -22,6 +24,8 @@ from connserver.world.maps.rays import cast_ray
 from connserver.world.maps.scene import Marker
 from connserver.world.maps.scene_queries import SceneQueries
 from connserver.world.maps.sliding import slide
+
+K = TypeVar("K", bound=Object)
 
 CACHED_CHUNKS: Final = 256
 WAY_OUT_TILES: Final = 32
@@ -195,6 +199,19 @@ class TileMap:
         """
         raise TypeError(
             "this map cannot change: pass editable=True to World, and use self.tiles or world.tiles()"
+        )
+
+    def entity_at(
+        self, x: float, y: float, kind: type[K] | tuple[type[K], ...] | None = None
+    ) -> Ref[K] | None:
+        """Return a reference to the entity that covers the tile at a point, or None.
+
+        It finds the kinds with `size` or `blocks`, or only those of the classes `kind`. If several entities
+        cover the tile, it returns the newest. Like `tile`, it is part of the handler's transaction.
+        """
+        raise TypeError(
+            "no entity covers the tiles of this map: pass editable=True to World, and use self.tiles or "
+            "world.tiles()"
         )
 
     def is_known(self, x: float, y: float) -> bool:

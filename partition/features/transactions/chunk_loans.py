@@ -61,7 +61,7 @@ class ChunkLoans:
             if copy.oid in borrow.chunks and not self._router.is_local(copy.oid):
                 fields = read_fields(edited_image(copy.image, edits.get(copy.oid) or {}))
                 data = ChunkData(fields["ground"], fields["changes"], fields["blockers"])
-                self._replicas.update(copy.oid, data)
+                self._replicas.update(copy.oid, data, 0.0 if edits else None)  # own edits are news at once
 
 
 def with_chunks(borrow: Borrow, needed: Chunks) -> Borrow:

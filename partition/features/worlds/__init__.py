@@ -23,6 +23,7 @@ bodies.
 * `terrain`: changed and generated tiles.
 * `states`, `tracking`: the replicas of world-wide state, and the positions of distant entities.
 * `population`: spawn points.
+* `instances`, `instance_exports`: the owners, expiry, deletion and export of instances.
 * `tile_stream`: the tiles in the frames of an editable world.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.
 """

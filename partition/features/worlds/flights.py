@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from math import dist, floor, inf
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
 from connserver.protocol.model import Message
 from connserver.protocol.routes import Route, pack_route, read_route
 from connserver.world import TileMap
+from connserver.world.blocking import ONE_SQUARE
 from connserver.world.maps.tile_map import first_wall
 from connserver.world.places import Point, split_place
 from partition.callbacks.effects import Caller, Launch
@@ -42,6 +43,8 @@ MIN_TICKS: Final = 2
 MAX_WAIT_S: Final = 0.5
 """How long hits can wait for chunks, and for the ghosts of a zone that was asleep."""
 
+Bounds: TypeAlias = tuple[int, int, int, int]
+
 
 class Flight(Struct, eq=False, gc=False):
     """A projectile. `course` covers its whole range, while the route of its entry ends where it hits."""
@@ -51,8 +54,10 @@ class Flight(Struct, eq=False, gc=False):
     entry: Entry
     course: Route
     checked_until: float
+    cover: Bounds
+    """The tiles of its shooter."""
     in_open_from: float
-    """When it leaves the tile that its shooter blocks."""
+    """When it leaves those tiles, if its shooter blocks them."""
     end: float
     wall: Point | None = None
     """The tile at which it ends."""
@@ -94,7 +99,12 @@ class Flights:
         if kind.flight is not None and len(zone.flights) < MAX_FLIGHTS:
             key = f"{self._dispatcher.random.getrandbits(64):016x}"
             entry = zone.show_projectile(key, kind, course, launch.values, now)
-            zone.flights[key] = Flight(start, kind.flight, entry, course, course.start, -inf, course.end)
+            shooter = zone.entries.get(launch.shooter)
+            is_shot_from_cover = shooter is not None and shooter.route.origin == course.origin
+            cover = _bounds(course.origin, shooter if is_shot_from_cover else None)
+            zone.flights[key] = Flight(
+                start, kind.flight, entry, course, course.start, cover, -inf, course.end
+            )
             self._zones.wake(zone)
         elif now - self._reported_at >= REPORT_INTERVAL_S:
             self._reported_at = now
@@ -166,8 +176,7 @@ def _find_wall(flight: Flight, tiles: TileMap) -> None:
     course = flight.course
     gap_s, (x, y) = ROUNDING / course.speed, course.origin
     if not flight.ticks and not tiles.line_of_sight(x, y, x, y):
-        left, top = floor(x), floor(y)
-        flight.in_open_from = course.exit_time(left, top, left + 1, top + 1, course.start) + gap_s
+        flight.in_open_from = course.exit_time(*flight.cover, course.start) + gap_s
     since = max(flight.checked_until, flight.in_open_from)
     found = first_wall(tiles, *course.position(since), *course.destination) if since < course.end else None
     if found is None:
@@ -183,7 +192,7 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
     wall = flight.wall if now >= flight.end else None
     middle, half_s = (since + until) / 2, abs(until - since) / 2
     center = course.position(middle)
-    reach = course.speed * half_s + (radius if wall is None else max(radius, 1.0))
+    reach = course.speed * half_s + (radius if wall is None else max(radius, 1.0)) + 1.5 * zone.world.overhang
     first_time, first = inf, None
     for entry in zone.entries_around(flight.kind.targets, center, reach, now - since):
         route = entry.route
@@ -191,26 +200,33 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
             continue
         if entry.id == launch.shooter or entry.id in launch.spared:
             continue
-        if wall is not None and until < first_time and _is_in_wall(tiles, route.position(now), wall):
+        if wall is not None and until < first_time and _is_in_wall(tiles, route.position(now), entry, wall):
             first_time, first = until, entry  # it blocks that tile
         for time, point, position in contacts(course, entry, radius, since, until):
-            if time < first_time and _is_exposed(tiles, flight, point, position):
+            if time < first_time and _is_exposed(tiles, flight, point, position, entry):
                 first_time, first = time, entry
     return first_time, first
 
 
-def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point) -> bool:
+def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point, entry: Entry) -> bool:
     """Whether no wall is between a projectile and an entity in its radius, but the shooter or the entity."""
     found = first_wall(tiles, *point, *target)
-    if found is None or _is_in_wall(tiles, target, found[1]):
+    if found is None or _is_in_wall(tiles, target, entry, found[1]):
         return True
-    return flight.in_open_from > -inf and _is_same_tile(found[1], flight.course.origin)
+    return flight.in_open_from > -inf and _contains(flight.cover, found[1])
 
 
-def _is_in_wall(tiles: TileMap, point: Point, wall: Point) -> bool:
+def _is_in_wall(tiles: TileMap, point: Point, entry: Entry, wall: Point) -> bool:
     # On a 3D map, a wall can be thinner than the unit square, whose rest is then behind it.
-    return _is_same_tile(point, wall) and not tiles.line_of_sight(*point, *point)
+    return _contains(_bounds(point, entry), wall) and not tiles.line_of_sight(*point, *point)
 
 
-def _is_same_tile(point: Point, other: Point) -> bool:
-    return floor(point[0]) == floor(other[0]) and floor(point[1]) == floor(other[1])
+def _bounds(point: Point, entry: Entry | None) -> Bounds:
+    """Return the tiles that an entity covers at a point, or else the one that contains the point."""
+    width, height = (entry.kind.declared.size if entry is not None else None) or ONE_SQUARE
+    left, top = floor(point[0]), floor(point[1])
+    return left, top, left + width, top + height
+
+
+def _contains(bounds: Bounds, point: Point) -> bool:
+    return bounds[0] <= point[0] < bounds[2] and bounds[1] <= point[1] < bounds[3]

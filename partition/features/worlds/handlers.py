@@ -89,8 +89,10 @@ class TickHandlers:
             return
         self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
         method, caller = entry.kind.hooks["arrival"], self._caller_of(zone, entry)
-        later = Deferred(body, self._dispatcher, method, caller, {}, may_fail=False)
-        if self._run_route_hook(zone, Invocation(ROUTE_HOOK, method, body, caller), later, in_request):
+        arguments = entity._cs_arrival()
+        later = Deferred(body, self._dispatcher, method, caller, arguments, may_fail=False)
+        invocation = Invocation(ROUTE_HOOK, method, body, caller, keywords=arguments)
+        if self._run_route_hook(zone, invocation, later, in_request):
             self._outcomes.save_transients(body)  # or it would arrive again after a failover
 
     def _cross(self, zone: Zone, entry: Entry, point: Point, time: float, in_request: bool) -> None:

@@ -30,9 +30,11 @@ from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.features.core import Core
 from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.entries import Entry
+from partition.features.worlds.instances import Instances
 from partition.features.worlds.layout import region_at, region_named, zone_address
 from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
+from partition.features.worlds.terrain.trails import RECENT_S
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.signals import Signal
@@ -49,12 +51,20 @@ _pack = reusable_packer()
 class Homes:
     """Follows the changes of entities, and moves those that no longer belong where they are."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner, controllers: Controllers) -> None:
+    def __init__(
+        self,
+        core: Core,
+        zones: ZoneRegistry,
+        spawner: Spawner,
+        instances: Instances,
+        controllers: Controllers,
+    ) -> None:
         self.avatar_returned: Signal[[str, int, bool]] = Signal()
         """An avatar has been parked or removed at home: its world, its user, and whether it was removed."""
         self._controllers = controllers
         self._zones = zones
         self._spawner = spawner
+        self._instances = instances
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._loans = core.loans
@@ -65,6 +75,7 @@ class Homes:
         self._turn = core.turn
         core.router.handle(Handover, self._on_handover)
         core.outcomes.settling.connect(self.settle)
+        instances.evicted.connect(self._send_to_start)
 
     def settle(self) -> None:
         """Index the entities that have changed, hand over those that have left, and repair routes."""
@@ -79,7 +90,9 @@ class Homes:
             elif (current := self._zones.read(body)) is not None:
                 self._settle(current)
         self._store.changed_visible.clear()
-        if (terrains := self._zones.terrains).loaded:
+        if (terrains := self._zones.terrains).keeper.has_news:
+            terrains.keeper.store_ready()
+        if terrains.loaded:
             if terrains.changes:
                 self._zones.obstacles.apply_changes()
             terrains.blockers.send()
@@ -108,13 +121,18 @@ class Homes:
         """Hand an entity over to the zone that contains its position."""
         world, now = entity.DECLARATION.world, self._turn.world_time
         region = region_at(world, entity.place, *read_route(entity.route).position(now))
-        changes: dict[str, Any] = {}
-        if region is None and isinstance(entity, Avatar):
-            # A reload has removed its map. Other entities wait there, in case the map returns.
-            changes = self._at_start(world, next(iter(world.maps)))
-            region = region_at(world, changes["place"], *read_route(changes["route"]).origin)
         if region is not None:
-            self._depart(entity, region.name, changes)
+            self._depart(entity, region.name, {})
+        elif isinstance(entity, Avatar):
+            # A reload has removed its map. Other entities wait there, in case the map returns.
+            self._send_to_start(entity)
+
+    def _send_to_start(self, avatar: Entity) -> None:
+        world = avatar.DECLARATION.world
+        changes = ({INTENT: ""} if avatar._has_intent else {}) | self._at_start(world, next(iter(world.maps)))
+        region = region_at(world, changes["place"], *read_route(changes["route"]).origin)
+        assert region is not None
+        self._depart(avatar, region.name, changes)
 
     def park(self, avatar: Entity) -> None:
         """Take an avatar out of the world."""
@@ -124,8 +142,14 @@ class Homes:
         body, now = entity._oid, self._turn.world_time
         image, state = self._store.image(body), self._store.transients_of(body)
         assert image is not None and state is not None
+        known, route = self._zones.own_entry(entity.zone, entity.entity_id), read_route(entity.route)
+        has_walked = known is not None and entity.place == known[0].region.place and not changes
+        trail = self._zones.obstacles.unconfirmed_trail(known[1], route) if known and has_walked else []
         if not destination:
-            changes = {"route": pack_route(now, 0, read_route(entity.route).position(now))}
+            # Nothing checks a parked avatar, so it must not keep what it has gained while news was held up.
+            is_held_up = trail and trail[0].since < now - RECENT_S
+            point = read_route(trail[0].route).position(trail[0].since) if is_held_up else route.position(now)
+            changes, trail = {"route": pack_route(now, 0, point)}, []
             if entity.cs_intent not in ("", LAND):
                 changes[INTENT] = ""
         handover = replace(
@@ -140,8 +164,9 @@ class Homes:
                 TimerInTransit(t.name, t.method, t.due, t.arguments, t.every_s)
                 for t in self._timers.take(body)
             ],
+            trail=trail,
         )
-        if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
+        if known is not None:
             if (player := known[0].players.get(entity.entity_id)) is not None and player.tracked:
                 handover = replace(handover, tracked=player.tracked)
             self._leave_index(entity, *known, destination)
@@ -162,7 +187,7 @@ class Homes:
     def _on_removed(self, entity: Entity) -> None:
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
             known[0].remove(known[1])
-        if entity.DECLARATION.blocks:
+        if entity.DECLARATION.size:
             self._zones.terrains.blockers.report(entity, is_removed=True)
         self._timers.take(entity._oid)
         self._send_home(entity._oid, self._describe(entity))
@@ -227,7 +252,7 @@ class Homes:
         body = handover.body
         fields, transients = msgpack.unpackb(handover.data), msgpack.unpackb(handover.transients)
         if handover.zone:
-            self._spawner.note_arrival(handover.zone)
+            self._instances.note_arrival(handover.zone)
             if handover.user and not fields["zone"]:
                 transients |= self._restart_in_new_instance(handover, read_route(transients["route"]).start)
         fields |= {"zone": handover.zone, "epoch": handover.epoch}
@@ -252,7 +277,7 @@ class Homes:
                     body, handover.user, handover.zone, handover.controller, self._turn.world_time
                 )
                 self._objects.put(player_id(body), player)
-            self._index_arrival(body, handover.tracked)
+            self._index_arrival(handover)
         self._record_cause()
 
     def _restart_in_new_instance(self, handover: Handover, parked_at: float) -> dict[str, Any]:
@@ -264,7 +289,9 @@ class Homes:
         if (
             world is None
             or region is None
-            or not parked_at + IN_TRANSIT_S < self._spawner.created_at(handover.zone) <= self._turn.world_time
+            or not parked_at + IN_TRANSIT_S
+            < self._instances.created_at(handover.zone)
+            <= self._turn.world_time
         ):
             return {}
         return self._at_start(world.declared, region.place)
@@ -280,13 +307,15 @@ class Homes:
             **({INTENT: LAND} if world.editable else {}),
         }
 
-    def _index_arrival(self, body: int, tracked: bytes) -> None:
-        entity = self._zones.read(body)
+    def _index_arrival(self, handover: Handover) -> None:
+        entity, tracked = self._zones.read(handover.body), handover.tracked
         zone = self._zones.get(entity.zone) if entity is not None else None
         if entity is not None and zone is not None:
             # If it has walked on meanwhile, the next tick hands it over. Doing that now could loop forever
             # while two groups run different maps.
             self._zones.index(entity, zone)
+            if handover.trail:
+                self._zones.obstacles.adopt_trail(zone.entries[entity.entity_id], handover.trail)
             if tracked:  # or the positions would be missing until this group has polled them
                 zone.players[entity.entity_id].tracked = tracked
                 self._zones.tracker_changed.emit(zone, zone.players[entity.entity_id])

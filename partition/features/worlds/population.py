@@ -1,4 +1,4 @@
-"""Spawns the entities of a map's spawn points, and cleans up instances.
+"""Spawns the entities of a map's spawn points.
 
 A spawn point is in its zone's partition, which is therefore the home of its entity. It is *occupied* while
 that entity has a body or a locator there, and *vacant* while it has a `Vacancy`. Any other point has never
@@ -14,38 +14,35 @@ Invariant: a spawn point has at most one entity, because a vacancy ends in the e
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from functools import partial
 from heapq import heappop, heappush
 from itertools import islice
-from math import dist, inf
+from math import dist
 from typing import Final
 
-from connserver.protocol.ids import parse_oid, partition_of
+from connserver.protocol.ids import partition_of
+from connserver.world.blocking import ONE_SQUARE
 from connserver.world.declarations import VIEW_CELLS
 from connserver.world.entity import create_entity
 from connserver.world.maps.chunks import ChunkKey, Spawn
 from connserver.world.places import split_place
 from partition.callbacks import policies
 from partition.callbacks.context import RunContext
-from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
+from partition.callbacks.effects import SYSTEM_CALLER, Caller
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.spawn_points import chunk_of_point, generated_points
 from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.features.core import Core
-from partition.features.worlds.layout import is_instance, region_named, world_of, zone_address
-from partition.features.worlds.records import Locator, StoredInstance, Vacancy, record_id
+from partition.features.worlds.layout import is_instance, zone_address
+from partition.features.worlds.records import Locator, Vacancy, instance_id, record_id
 from partition.features.worlds.server_runs import world_method
 from partition.features.worlds.terrain.terrain import Terrain
 from partition.features.worlds.zone import COLUMN, Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.postponed import PROBE_S
-from partition.kernel.scans import Scan
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import CallObject
-from partition.messages.pending_requests import PendingRequest
-from partition.messages.world_operations import ClearZone
 
 SPAWNS_PER_TICK: Final = 64
 """Per zone, so that a player who enters a new zone does not stall the others."""
@@ -144,9 +141,12 @@ class Population:
         free = []
         for name in names:
             point = self.points[name]
-            if not terrain.is_known(point.x, point.y):
+            width, height = point.kind.declared.size or ONE_SQUARE
+            squares = [(point.x + dx, point.y + dy) for dx in range(width) for dy in range(height)]
+            squares = [square for square in squares if terrain.in_units._contains(*square)]
+            if not all(terrain.in_units.is_known(*square) for square in squares):
                 heappush(self.due, (now + LOAD_RETRY_S, name))
-            elif _has_room(terrain, point.x, point.y):
+            elif all(_has_room(terrain, *square) for square in squares):
                 free.append(name)
             else:
                 heappush(self.due, (now + RETRY_S, name))
@@ -154,7 +154,7 @@ class Population:
 
 
 class Spawner:
-    """Fills the spawn points of awake zones, and deletes the entities of abandoned instances."""
+    """Fills the spawn points of awake zones."""
 
     def __init__(self, core: Core, zones: ZoneRegistry) -> None:
         self._zones = zones
@@ -164,30 +164,6 @@ class Spawner:
         self._outcomes = core.outcomes
         self._router = core.router
         self._turn = core.turn
-        core.outcomes.handle(ClearInstance, self._request_clearing)
-        core.router.handle(ClearZone, lambda clear: self._clear(clear.zone))
-        self._scans = core.scans
-        self.instances: dict[float, OrderedDict[str, float]] = {}
-        """By how long they are kept: when each instance that can expire last had a player, oldest first.
-
-        A failover or a reload starts the wait again.
-        """
-
-    def load(self) -> None:
-        """Start to find the instances that can expire."""
-        self.instances = {}
-        self._scans.start("instances", self._find_instances())
-
-    def _find_instances(self) -> Scan:
-        worlds = self._dispatcher.plugins.worlds.values()
-        if all(kept_s == inf for world in worlds for kept_s in world.declared.instance_kept_s.values()):
-            return
-        for partition in self._objects.partitions(StoredInstance):
-            for _, stored in self._objects.in_partition(StoredInstance, partition):
-                self._restart_wait(stored.zone)
-            yield 1
-
-    # --- spawn points ---
 
     def spawn_due(self, zone: Zone) -> None:
         """Spawn the entities of an awake zone that are due."""
@@ -263,11 +239,12 @@ class Spawner:
                 self._objects.delete(_vacancy_id(name), Vacancy.KIND)
             # An entity whose kind is no longer declared stays stored, like any other object.
             elif (kind := kinds.get(name.rpartition("#")[2].partition("@")[0])) is not None:
-                self._remove(record, kind)
+                self.remove(record, kind, SYSTEM_CALLER)
 
-    def _remove(self, entity: int, kind: EntityKind) -> None:
+    def remove(self, entity: int, kind: EntityKind, caller: Caller) -> None:
+        """Remove an entity, wherever it is."""
         method = f"{kind.kind.plugin}.{kind.kind.name}._remove"
-        self._router.send(entity, CallObject(entity, method, {}, SYSTEM_CALLER, 0, is_quiet=True))
+        self._router.send(entity, CallObject(entity, method, {}, caller, 0, is_quiet=True))
 
     def _occupants(self, zone: Zone) -> dict[str, int]:
         """Return the entities that a zone's spawn points have, wherever they are, by the point's name."""
@@ -292,7 +269,7 @@ class Spawner:
         """Note that the entity of a spawn point has been removed."""
         name = _zone_of(spawn_point)
         population = self._zones.loaded[name].population if name in self._zones.loaded else None
-        if is_instance(name) and _instance_id(name) not in self._store:
+        if is_instance(name) and instance_id(name) not in self._store:
             return
         vacancy = Vacancy(spawn_point, self._turn.world_time)
         if population is not None:
@@ -304,83 +281,11 @@ class Spawner:
                 return
         self._objects.put(_vacancy_id(spawn_point), vacancy)
 
-    # --- instances ---
-
-    def note_arrival(self, name: str) -> None:
-        """Record that a zone has an entity, if it is an instance."""
-        if is_instance(name):
-            if _instance_id(name) not in self._store:
-                self._objects.put(_instance_id(name), StoredInstance(name, self._turn.world_time))
-            self._restart_wait(name)
-
-    def note_players(self, name: str) -> None:
-        """Record that a zone has players now."""
-        if any(name in instances for instances in self.instances.values()):
-            self._restart_wait(name)
-
-    def _restart_wait(self, name: str) -> None:
-        if (kept_s := self._kept_s(name)) < inf:
-            instances = self.instances.setdefault(kept_s, OrderedDict())
-            instances[name] = self._turn.world_time
-            instances.move_to_end(name)
-
-    def created_at(self, name: str) -> float:
-        """Return when an instance was created or last cleared, or 0 for another zone."""
-        stored = self._objects.get(_instance_id(name), StoredInstance) if is_instance(name) else None
-        return 0.0 if stored is None else stored.created_at
-
-    def _kept_s(self, name: str) -> float:
-        world = self._dispatcher.plugins.worlds.get(world_of(name))
-        region = region_named(world.declared, name) if world is not None else None
-        return (
-            inf
-            if world is None or region is None
-            else world.declared.instance_kept_s[split_place(region.place)[0]]
-        )
-
-    def expire_instance(self) -> bool:
-        """Delete one instance that has had no player for long enough. Returns whether there was one."""
-        now = self._turn.world_time
-        for kept_s, instances in self.instances.items():
-            for name, occupied_at in instances.items():
-                if now - occupied_at < kept_s:
-                    break
-                if (zone := self._zones.loaded.get(name)) is None or not zone.players:
-                    self._clear(name)
-                    return True
-        return False
-
-    def _request_clearing(
-        self, effect: ClearInstance, caller: Caller, request: PendingRequest | None
-    ) -> None:
-        self._router.send(zone_address(effect.zone), ClearZone(effect.zone))
-
-    def _clear(self, name: str) -> None:
-        """Delete an instance's entities, except avatars, and forget its vacancies."""
-        zone = self._zones.get(name) if _instance_id(name) in self._store else None
-        for kept_s, instances in list(self.instances.items()):
-            instances.pop(name, None)
-            if not instances:
-                del self.instances[kept_s]
-        if zone is None:
-            return
-        self._objects.delete(
-            _instance_id(name), StoredInstance.KIND
-        )  # first, so that removals leave no vacancies
-        for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
-            outcome = self._dispatcher.admin_delete(entry.body, SYSTEM_CALLER, "instance end")
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
-            if outcome.is_skipped:
-                self._remove(parse_oid(entry.id), entry.kind)
-        for oid, _ in self._vacancies(name):
+    def reset(self, zone: Zone) -> None:
+        """Forget the vacancies of an instance that is being cleared."""
+        for oid, _ in self._vacancies(zone.name):
             self._objects.delete(oid, Vacancy.KIND)
-        self._zones.terrains.reset(zone)
         zone.population = None
-        if zone.players:
-            self.note_arrival(name)
-        else:
-            del self._zones.loaded[name]
-            self._zones.awake.pop(name, None)
 
 
 def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) -> None:
@@ -404,7 +309,3 @@ def _zone_of(spawn_point: str) -> str:
 
 def _vacancy_id(spawn_point: str) -> int:
     return record_id(Vacancy.KIND, spawn_point, zone_address(_zone_of(spawn_point)))
-
-
-def _instance_id(zone: str) -> int:
-    return record_id(StoredInstance.KIND, zone, zone_address(zone))

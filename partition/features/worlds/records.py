@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import ClassVar
 
 from connserver.protocol.ids import local_of, named_id, object_id, partition_of
-from partition.kernel.system_objects import StoredRecord
+from partition.features.worlds.layout import zone_address
+from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.messages.world_operations import Controller
 
 HANDOVER = "world.handover"
@@ -65,12 +66,31 @@ class Vacancy(StoredRecord):
 
 
 class StoredInstance(StoredRecord):
-    """An instance that may have entities, and must be cleaned up."""
+    """An instance that may have entities or a state, and must be cleaned up.
+
+    * `state`, `owner`: the ID of its `Instance` object, and the user that this names.
+    * `holder`: the avatar at whose home an `Ownership` lists it.
+    * `is_whole`: whether all its generated chunks are stored.
+    """
 
     KIND: ClassVar[str] = "cs.entity.instance"
 
     zone: str
     created_at: float
+    state: int = 0
+    owner: int = 0
+    holder: int = 0
+    is_whole: bool = False
+
+
+class Ownership(StoredRecord):
+    """At the home of the avatar `holder`: an instance that its user owns, or that is named after it."""
+
+    KIND: ClassVar[str] = "cs.entity.ownership"
+
+    holder: int
+    zone: str
+    is_owner: bool = False
 
 
 class PendingArrivals(StoredRecord):
@@ -104,6 +124,23 @@ def tracking_id(world: str, user: int) -> int:
 def player_id(body: int) -> int:
     """Return the ID of an avatar's `StoredPlayer`."""
     return record_id(StoredPlayer.KIND, body, body)
+
+
+def instance_id(zone: str) -> int:
+    """Return the ID of an instance's `StoredInstance`."""
+    return record_id(StoredInstance.KIND, zone, zone_address(zone))
+
+
+def ownership_id(holder: int, zone: str) -> int:
+    """Return the ID of an `Ownership`."""
+    return record_id(Ownership.KIND, f"{holder}:{zone}", holder)
+
+
+def ownerships(objects: SystemObjects, holder: int) -> list[tuple[int, Ownership]]:
+    """Return the records of an avatar, with their IDs."""
+    return [
+        pair for pair in objects.in_partition(Ownership, partition_of(holder)) if pair[1].holder == holder
+    ]
 
 
 def record_id(kind: str, key: int | str, near: int) -> int:

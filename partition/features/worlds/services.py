@@ -19,6 +19,7 @@ from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.inputs import AvatarInputs
+from partition.features.worlds.instances import Instances
 from partition.features.worlds.messages import Messages
 from partition.features.worlds.players import Players
 from partition.features.worlds.population import Spawner
@@ -35,9 +36,10 @@ class WorldServices:
         self._dispatcher = core.dispatcher
         self._scans = core.scans
         zones = self.zones = ZoneRegistry(core)
-        self._spawner = Spawner(core, zones)
+        spawner = Spawner(core, zones)
+        instances = self.instances = Instances(core, zones, spawner)
         controllers = Controllers(core)
-        homes = Homes(core, zones, self._spawner, controllers)
+        homes = Homes(core, zones, spawner, instances, controllers)
         ghosts = self._ghosts = GhostExchange(core, zones)
         messages = Messages(core, zones, ghosts)
         handlers = TickHandlers(core, zones, homes, messages)
@@ -49,7 +51,8 @@ class WorldServices:
             core,
             zones,
             homes,
-            self._spawner,
+            spawner,
+            instances,
             ghosts,
             messages,
             handlers,
@@ -64,7 +67,7 @@ class WorldServices:
         self.ticks.clear()
         self.inputs.clear()
         self.zones.states.load()
-        self._spawner.load()
+        self.instances.load()
         self.zones.terrains.blockers.load()
         for name in self.zones.with_arrivals.load():
             self.zones.get(name)

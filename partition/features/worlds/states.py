@@ -12,11 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from math import inf
-from typing import ClassVar, Final, cast
+from typing import Any, ClassVar, Final, cast
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import PARTITIONS, object_id
+from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.world import WorldState
@@ -29,6 +30,8 @@ from partition.features.worlds.zone import Zone
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.world_operations import ReplicateState, StateReplica, StateWanted
+from partition.objects.kinds import Kind
+from partition.objects.stored_form import DamagedObject
 
 STATES_LOCAL: Final = 0xD_0000
 """The local ID of the record, in the group's first partition."""
@@ -50,10 +53,11 @@ class StoredStates(StoredRecord):
 
 
 class WorldStates:
-    """The states of all worlds as one group knows them. `packed` has their shared fields, by world."""
+    """The states of all worlds as one group knows them."""
 
     def __init__(self, core: Core, zones: Mapping[str, Zone]) -> None:
-        self.packed: dict[str, bytes] = {}
+        self._shared: dict[str, dict[str, Any]] = {}
+        """The shared fields, by world."""
         self._zones = zones
         self._group = core.number
         self._dispatcher = core.dispatcher
@@ -80,7 +84,7 @@ class WorldStates:
         self._declared = {world.state.oid: world.state for world in worlds if world.state is not None}
         stored = self._objects.get(self._oid, StoredStates)
         self._replicas = stored.replicas if stored is not None else {}
-        self._copies, self.packed = {}, {}
+        self._copies, self._shared = {}, {}
         for oid, state in self._declared.items():
             self._outcomes.image_listeners[state.kind.name] = lambda image: self._on_change(image.oid)
             self._show(state)
@@ -110,11 +114,25 @@ class WorldStates:
         # During a reload, a replica can have a newer schema. The former copy stays until this group switches.
         with suppress(PluginLoadError):
             copy = self._copies[state.world] = self._new_copy(state)
-            shared = {field.name: copy.__dict__[field.name] for field in state.kind.shared}
-            self.packed[state.world] = _pack(shared)
+            self._shared[state.world] = _shared_fields(copy, state.kind)
             for zone in self._zones.values():
                 if zone.world.name == state.world:
-                    zone.state = self.packed[state.world]
+                    self.show_in(zone)
+
+    def show_in(self, zone: Zone) -> None:
+        """Pack what a zone's players see: the shared fields of the world's state and of their instance's."""
+        shared, instance = self._shared.get(zone.world.name), zone.world.instance_at(zone.region.place)
+        if instance is not None and instance.kind.shared:
+            oid = instance.id_of(zone.name)
+            live = self.read_instance(oid) or instance.kind.make(oid, "", {})
+            shared = (shared or {}) | _shared_fields(live, instance.kind)
+        zone.state = b"" if shared is None else _pack(shared)
+
+    def read_instance(self, oid: int) -> Object | None:
+        """Return the state of an instance, or None if there is none that the attached plugins can read."""
+        with suppress(PluginLoadError, DamagedObject):
+            return self._store.live(oid)
+        return None
 
     # --- in the object's group ---
 
@@ -188,3 +206,7 @@ class WorldStates:
             self._objects.put(self._oid, StoredStates(self._replicas))
             if replica.oid in self._declared:
                 self._show(self._declared[replica.oid])
+
+
+def _shared_fields(live: Object, kind: Kind) -> dict[str, Any]:
+    return {field.name: live.__dict__[field.name] for field in kind.shared}

@@ -28,6 +28,7 @@ from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.inputs import AvatarInputs
+from partition.features.worlds.instances import Instances
 from partition.features.worlds.messages import Messages
 from partition.features.worlds.players import Players
 from partition.features.worlds.population import Spawner
@@ -82,6 +83,7 @@ class WorldTicks:
         zones: ZoneRegistry,
         homes: Homes,
         spawner: Spawner,
+        instances: Instances,
         ghosts: GhostExchange,
         messages: Messages,
         handlers: TickHandlers,
@@ -95,6 +97,7 @@ class WorldTicks:
         self._zones = zones
         self._homes = homes
         self._spawner = spawner
+        self._instances = instances
         self._ghosts = ghosts
         self._messages = messages
         self._time_floor = time_floor
@@ -130,7 +133,7 @@ class WorldTicks:
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         zones = self._zones
-        if not (zones.loaded or self._spawner.instances or zones.terrains.loaded or zones.terrains.replicas):
+        if not (zones.loaded or self._instances.expiring or zones.terrains.has_work):
             return inf
         if self._work is not None or self._store.changed_entities or self._inputs.backlog.queues:
             return 0.0
@@ -241,6 +244,8 @@ class WorldTicks:
         self._players.confirm_controllers()
         self._zones.terrains.replicas.request_missing()
         self._zones.terrains.generation.advance(self._zones.awake.values())
+        if self._zones.terrains.keeper.tasks:
+            self._zones.terrains.keeper.store_ready()
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
@@ -331,7 +336,7 @@ class WorldTicks:
             if zone.players:
                 self._handlers.park_lingering(zone)
                 if zone.players:
-                    self._spawner.note_players(zone.name)
+                    self._instances.note_players(zone.name)
             elif now >= zone.awake_until and not zone.flights:
                 self._zones.awake.pop(zone.name, None)
                 self._ghosts.stop(zone)
@@ -344,6 +349,6 @@ class WorldTicks:
             yield zone
         self._zones.obstacles.sweep()
         self._zones.terrains.sweep(self._zones.loaded.values(), self._zones.obstacles.by_chunk)
-        while self._spawner.expire_instance():
+        while self._instances.expire_one():
             self._router.deliver_local()
             yield None

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.routes import Route, read_route
 from connserver.world import Avatar, Entity
+from connserver.world.blocking import ONE_SQUARE, nearest_squares
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.places import Point
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
@@ -85,6 +86,7 @@ class Zone:
         self.entries: dict[str, Entry] = {}
         self._grid_of_class: dict[Classes, Grid] = {}
         """Only the classes that queries have named have a grid, because each one slows down every move."""
+        self._finds_large: dict[Classes, bool] = {}
         self._grids_of_kind: list[list[Grid]] = [[] for _ in world.kinds]
         self._avatars = self._grid_of_class[Avatar] = self._grid_of(world.avatar.cls)
         self._asleep: Grid = {}
@@ -454,6 +456,34 @@ class Zone:
             for _, entry in found[:limit]:
                 copies.append(entry.read_only_copy(self.region.place, now))
         return copies
+
+    def finds_large(self, cls: Classes) -> bool:
+        """Whether a class includes entities that cover more than one tile."""
+        if cls not in self._finds_large:
+            sizes = {self.world.kinds[number].declared.size for number in self.world.numbers_of(cls)}
+            self._finds_large[cls] = not sizes <= {None, ONE_SQUARE}
+        return self._finds_large[cls]
+
+    def neighbors_by_footprint(
+        self,
+        entity: Entity,
+        point: Point,
+        cls: Classes,
+        radius: float,
+        limit: int | None,
+        now: float,
+        present: float,
+    ) -> list[Entity]:
+        """Like `neighbors`, but slower, because it measures between the nearest tiles of both entities."""
+        found, size = [], entity.DECLARATION.size
+        for entry in self.entries_around(
+            cls, point, radius + self.world.overhang, present - min(now, self.placed_at)
+        ):
+            line = nearest_squares(point, size, entry.route_at(now).position(now), entry.kind.declared.size)
+            if (distance := dist(*line)) <= radius and entry.id != entity.entity_id:
+                found.append((distance, entry))
+        found.sort(key=_first)
+        return [entry.read_only_copy(self.region.place, now) for _, entry in found[:limit]]
 
     def entries_around(self, cls: Classes, point: Point, radius: float, past_s: float) -> list[Entry]:
         """Return at least those entries of a class that have recently been within `radius` of a point."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from math import dist, inf
-from typing import Final
+from typing import Any, Final
 
 from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
@@ -24,8 +24,9 @@ from partition.features.core import Core
 from partition.features.worlds.arrivals import ZonesWithArrivals
 from partition.features.worlds.crossings import Crossing, find_crossings
 from partition.features.worlds.entries import NOWHERE, Entry, Player
+from partition.features.worlds.instance_exports import export_contents
 from partition.features.worlds.layout import region_named, world_of, zone_address
-from partition.features.worlds.records import StoredPlayer, locator_id, player_id
+from partition.features.worlds.records import StoredPlayer, locator_id, ownerships, player_id
 from partition.features.worlds.states import WorldStates
 from partition.features.worlds.terrain.obstacles import Obstacles
 from partition.features.worlds.terrain.terrains import Terrains
@@ -53,6 +54,7 @@ class ZoneRegistry:
         """A player who tracks entities has arrived or connected, or tracks other entities now."""
         self.states = WorldStates(core, self.loaded)
         self.obstacles = Obstacles(core, self)
+        self._core = core
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -87,7 +89,7 @@ class ZoneRegistry:
             if world is None or region is None:
                 return None
             zone = self.loaded[name] = Zone(world, region, self._turn.world_time)
-            zone.state = self.states.packed.get(world.name, b"")
+            self.states.show_in(zone)
             self._load(zone)
         zone.used_at = self._turn.world_time
         return zone
@@ -163,7 +165,7 @@ class ZoneRegistry:
         return True
 
     def _watch_tiles(self, entity: Entity, zone: Zone, entry: Entry, is_new: bool) -> None:
-        if entry.kind.declared.blocks:
+        if entry.kind.declared.size:
             self.terrains.blockers.report(entity)
         elif zone.world.declared.editable:
             self.obstacles.watch(entity, zone, entry, is_new)
@@ -304,6 +306,8 @@ class ZoneRegistry:
         if zone is None or entity.place != zone.region.place:
             return []
         point = read_route(entity.route).position(now)
+        if zone.world.overhang and (entity.DECLARATION.size or zone.finds_large(cls)):
+            return zone.neighbors_by_footprint(entity, point, cls, radius, limit, now, self._turn.world_time)
         return zone.neighbors(entity.entity_id, point, cls, radius, limit, now, self._turn.world_time)
 
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
@@ -317,6 +321,14 @@ class ZoneRegistry:
     def world_state(self, world: str) -> WorldState:
         """See `World.state`."""
         return self.states.read(world)
+
+    def instances_of(self, world: str, user: int) -> dict[str, bool]:
+        """Return the zones that are deleted with a user of this group, and whether it is their owner."""
+        return {each.zone: each.is_owner for _, each in ownerships(self._objects, avatar_id(world, user))}
+
+    def export_contents(self, world: str, zone: str) -> dict[str, Any]:
+        """Return the entities and changed tiles of an instance of this group."""
+        return export_contents(self._core, self, self._dispatcher.plugins.worlds[world], zone)
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -48,7 +48,8 @@ def _affected(retention: Retention, census: Census) -> Iterator[int]:
             return (room.get("kind") == subject for room in census.read(StoredRoom.KIND, subject))
         case "instances":
             return (
-                each["zone"].startswith(f"{subject}/") for each in census.read(StoredInstance.KIND, subject)
+                each["zone"].startswith(f"{subject}/") and not each.get("owner")
+                for each in census.read(StoredInstance.KIND, subject)
             )
         case "timers":
             return (timer.get("name") == subject for timer in census.read(TIMER, subject))

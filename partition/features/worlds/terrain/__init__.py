@@ -9,9 +9,11 @@ them.
 
 * `terrain`, `terrains`: the map of one place as handlers see it, and all those of a group.
 * `draft`: the reads and changes of the running handler.
-* `blockers`: entities that block tiles.
+* `blockers`: entities that cover tiles.
 * `obstacles`, `repairs`, `routes`: which routes a change affects, what becomes of each, and their geometry.
+* `trails`: where entities have walked, for news of walls that arrives late.
 * `replicas`: copies of other groups' chunks.
 * `generation`, `generator_thread`: run the functions of generated maps.
 * `stand_ins`: what players get while those run again.
+* `keeping`: stores the generated chunks of lasting instances.
 """

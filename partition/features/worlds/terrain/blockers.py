@@ -1,4 +1,4 @@
-"""Lists blocking entities in the stored chunks of their tiles, where every group and every path finds them.
+"""Lists the entities that cover tiles in their stored chunks, where every group and every path finds them.
 
 A handler's `spawn` and `remove` change that list in its own transaction. Every other change, such as a door's
 field or an operator's command, is reported by the entity's zone in an exactly-once message. A blocker never
@@ -18,7 +18,8 @@ from connserver.protocol.ids import object_id
 from connserver.protocol.model import pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
-from connserver.world.maps.chunks import CHUNK_TILES, Blocker, ChunkKey, pack_blockers, read_blockers
+from connserver.world.blocking import ONE_SQUARE
+from connserver.world.maps.chunks import Blocker, ChunkKey, pack_blockers, read_blockers
 from connserver.world.places import split_place
 from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks.blocked import ChunkName
@@ -38,12 +39,16 @@ STALE_BLOCKERS_LOCAL: Final = 0xD_0001
 
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
-    """Return the tiles that an entity covers, by chunk: those of its unit square."""
-    x, y = read_route(entity.route).destination
-    n = entity.DECLARATION.world.map_of(entity.place).resolution
-    key, first = locate(int(x) * n, int(y) * n)
-    indexes = [first + row * CHUNK_TILES + column for row in range(n) for column in range(n)]
-    return {key: (entity.DECLARATION.stored_name, indexes)}
+    """Return the tiles that an entity covers, by chunk. Those beyond the map's edge are left out."""
+    declared, (x, y) = entity.DECLARATION, read_route(entity.route).destination
+    tiles, (width, height) = declared.world.map_of(entity.place), declared.size or ONE_SQUARE
+    n, name = tiles.resolution, declared.listed_as(entity._cs_is_blocking())
+    by_chunk: dict[ChunkKey, Blocker] = {}
+    for row in range(int(y) * n, min(int(y) + height, tiles.height) * n):
+        for column in range(int(x) * n, min(int(x) + width, tiles.width) * n):
+            key, index = locate(column, row)
+            by_chunk.setdefault(key, (name, []))[1].append(index)
+    return by_chunk
 
 
 class _Listing(StoredRecord):
@@ -77,6 +82,7 @@ class BlockerReports:
         self._outcomes = core.outcomes
         self._router = core.router
         self._scans = core.scans
+        self._turn = core.turn
         self._stale_id = object_id(core.first_partition, STALE_BLOCKERS_LOCAL)
         core.router.handle(SetBlockers, self._store_blockers)
 
@@ -85,7 +91,7 @@ class BlockerReports:
         self._reported.clear()
 
     def report(self, entity: Entity, *, is_removed: bool = False) -> None:
-        """Queue a message if an entity of a kind with `blocks` has begun or ceased to block."""
+        """Queue a message if an entity with a size is new or removed, or has begun or ceased to block."""
         world = self._dispatcher.plugins.worlds[entity.DECLARATION.world.name]
         if split_place(entity.place)[0] not in world.declared.maps:
             return
@@ -93,7 +99,7 @@ class BlockerReports:
         for key, tiles in footprint(entity).items():
             chunk = self._terrains.id_of(terrain, key)
             reported = self._reported.setdefault(chunk, {})
-            blocker = tiles if entity._cs_is_blocking() and not is_removed else None
+            blocker = None if is_removed else tiles
             if entity.oid not in reported or reported[entity.oid] != blocker:
                 reported[entity.oid] = blocker
                 self._queue(chunk, ChunkName(world.name, entity.place, *key), {entity.oid: blocker})
@@ -110,7 +116,7 @@ class BlockerReports:
     def drop_unreported(self, former: WorldKind) -> None:
         """Unlist the entities whose removal is no longer reported after a reload, by their kind or map."""
         kinds, maps = self._reported_in(former.name)
-        if kinds.issuperset(former.blocking_flags) and maps.issuperset(former.declared.maps):
+        if kinds.issuperset(former.listed_kinds) and maps.issuperset(former.declared.maps):
             return
         if self._dispatcher.level < FeatureLevel.RETRIES:  # the previous release cannot continue a scan
             for partition in self._store.partitions(chunk_kind(former.name)):
@@ -132,9 +138,9 @@ class BlockerReports:
         self._objects.delete(self._stale_id, StaleBlockers.KIND)
 
     def _reported_in(self, name: str) -> tuple[set[str], set[str]]:
-        """Return the blocking kinds and the maps of a world."""
+        """Return the listed kinds and the maps of a world."""
         world = self._dispatcher.plugins.worlds.get(name)
-        return (set(world.blocking_flags), set(world.declared.maps)) if world else (set(), set())
+        return (set(world.listed_kinds), set(world.declared.maps)) if world else (set(), set())
 
     def _drop_in(self, world: str, partition: int) -> int:
         """Clean up the chunks of one partition, and return their number."""
@@ -143,14 +149,17 @@ class BlockerReports:
             if chunk := self._objects.get(oid, _Listing, chunk_kind(world)):
                 kept = kinds if split_place(chunk.place)[0] in maps else ()
                 listed = read_blockers(chunk.blockers)
-                dropped = [entity for entity, (kind, _) in listed.items() if kind not in kept]
-                self._queue(oid, ChunkName(world, chunk.place, chunk.x, chunk.y), dict.fromkeys(dropped))
+                dropped: dict[int, Blocker | None] = {
+                    entity: (kind, []) for entity, (kind, _) in listed.items() if kind not in kept
+                }
+                self._queue(oid, ChunkName(world, chunk.place, chunk.x, chunk.y), dropped)
         self.send()
         return len(oids)
 
     def _queue(self, chunk: int, name: ChunkName, blockers: dict[int, Blocker | None]) -> None:
         if blockers:
-            self.unsent.setdefault(chunk, SetBlockers(chunk, name, [])).blockers.extend(blockers.items())
+            message = SetBlockers(chunk, name, [], self._turn.world_time)
+            self.unsent.setdefault(chunk, message).blockers.extend(blockers.items())
 
     def send(self) -> None:
         """Send one message to each chunk with news."""
@@ -165,9 +174,15 @@ class BlockerReports:
         if data is None or self._store.is_damaged(message.chunk):
             return
         before = read_blockers(data.blockers)
-        after = {oid: blocker for oid, blocker in (before | dict(message.blockers)).items() if blocker}
+        after = dict(before)
+        for oid, blocker in message.blockers:
+            if blocker is not None and blocker[1]:
+                after[oid] = blocker
+            elif oid in after and (blocker is None or blocker[0] == after[oid][0]):
+                del after[oid]
         if after != before:
             fields = message.name.fields | asdict(replace(data, blockers=pack_blockers(after)))
             self._store.put(image := Image(message.chunk, chunk_kind(message.name.world), 1, pack(fields)))
             outcome = self._dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.blockers")
+            self._terrains.replicas.applies_since[message.chunk] = message.at
             self._outcomes.apply(outcome, SYSTEM_CALLER)

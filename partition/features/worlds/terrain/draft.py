@@ -6,6 +6,7 @@ ends. If it commits, they return like any other change of a stored chunk.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from operator import index as as_integer
 from typing import TYPE_CHECKING, NoReturn, cast
 
@@ -31,7 +32,7 @@ from partition.callbacks.blocked import ChunkName, DataMissing, MustBorrow
 from partition.callbacks.context import RunContext
 from partition.features.core import Core
 from partition.features.worlds.terrain.blockers import footprint
-from partition.features.worlds.terrain.terrain import Terrain, locate, tile_of
+from partition.features.worlds.terrain.terrain import Terrain, cached_blockers, locate, tile_of
 from partition.objects.transaction import Blocked
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class TileDraft(Struct, eq=False):
     _changes: dict[tuple[Terrain, ChunkKey], Changes] = field(default_factory=dict)
     """All changes of the chunks that it has edited, including the earlier ones."""
     _blockers: dict[tuple[Terrain, ChunkKey], dict[int, Blocker]] = field(default_factory=dict)
-    """All blocking entities of the same chunks."""
+    """All listed entities of the same chunks."""
     _painted: list[tuple[Terrain, int, int]] = field(default_factory=list)
 
     def require(self, terrain: Terrain, key: ChunkKey) -> ChunkTiles:
@@ -96,17 +97,25 @@ class TileDraft(Struct, eq=False):
         changes[name][index] = None if tile == base.layers[layer][index] else tile
         self._paint(terrain, key, index)
 
-    def set_blocking(self, entity: Entity, is_blocking: bool) -> None:
+    def set_footprint(self, entity: Entity, is_present: bool) -> None:
         """See `TileUse`."""
         terrain = self._terrains.open(self._context, entity.DECLARATION.world.name, entity.place)
         for key, blocker in footprint(entity).items():
             self._edit(terrain, key)
-            if is_blocking:
+            if is_present:
                 self._blockers[terrain, key][entity.oid] = blocker
             else:
                 self._blockers[terrain, key].pop(entity.oid, None)
-            for index in blocker[1]:
-                self._paint(terrain, key, index)
+            if entity.DECLARATION.blocks:
+                self._paint(terrain, key, *blocker[1])
+
+    def blockers(self, terrain: Terrain, key: ChunkKey) -> Mapping[int, Blocker]:
+        """Return the entities that cover a chunk's tiles."""
+        self.used[terrain, key] = None
+        if (terrain, key) in self._blockers:
+            return self._blockers[terrain, key]
+        self.require(terrain, key)
+        return cached_blockers(terrain.loaded[key].data.blockers)
 
     def _edit(self, terrain: Terrain, key: ChunkKey) -> Changes:
         self.used[terrain, key] = None
@@ -118,14 +127,14 @@ class TileDraft(Struct, eq=False):
             self._changes[terrain, key] = terrain.ids.read(read_changes(data.changes))
         return self._changes[terrain, key]
 
-    def _paint(self, terrain: Terrain, key: ChunkKey, index: int) -> None:
-        ids = [self.tile(terrain, key, number, index) for number in range(len(terrain.layers))]
-        flags = terrain.loaded[key].base.flags_with(index, ids, terrain.contents.tile_flags)
-        if blockers := self._blockers[terrain, key]:
-            flags |= terrain.blocked_tiles(blockers).get(index, 0)
-        column, row = tile_of(key, index)
-        self._painted.append((terrain, column, row))
-        terrain.paint_tile(column, row, flags)
+    def _paint(self, terrain: Terrain, key: ChunkKey, *indexes: int) -> None:
+        blocked = terrain.blocked_tiles(self._blockers[terrain, key])
+        for index in indexes:
+            ids = [self.tile(terrain, key, number, index) for number in range(len(terrain.layers))]
+            flags = terrain.loaded[key].base.flags_with(index, ids, terrain.contents.tile_flags)
+            column, row = tile_of(key, index)
+            self._painted.append((terrain, column, row))
+            terrain.paint_tile(column, row, flags | blocked.get(index, 0))
 
     def write(self) -> None:
         """See `TileUse`."""

@@ -5,30 +5,36 @@ detours. Only transient fields change and no handler runs, so this also works on
 
 Invariant: a watched route touches no wall, not even on the part that has been walked. A backdated key
 therefore never starts in a wall. And if a zone takes over a route that does touch one, the wall was built
-during the handover or failover, and the entity is put back before it.
+during the handover or failover, and the entity is put back before it. `trails` does the same for
+walls of which this group hears late.
 """
 
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Container, Iterator
-from math import ceil, inf
+from math import ceil, dist, inf
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from connserver.protocol.routes import Route
+from connserver.protocol.routes import Route, read_route
 from connserver.world import Entity
+from connserver.world.declarations import HANDOVER_MARGIN
 from connserver.world.intents import DETOUR, INTENT, LAND
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
-from connserver.world.places import split_place
+from connserver.world.places import Point, split_place
 from partition.features.core import Core
 from partition.features.worlds.entries import Entry
+from partition.features.worlds.layout import neighbors_of
+from partition.features.worlds.terrain import trails
 from partition.features.worlds.terrain.repairs import Repair, is_scenery
 from partition.features.worlds.terrain.routes import standing_at, tile_at
 from partition.features.worlds.terrain.terrain import Terrain, tile_of
 from partition.features.worlds.zone import Zone
+from partition.messages.world_operations import Stretch
 
 if TYPE_CHECKING:
     from partition.features.worlds.zones import ZoneRegistry
@@ -56,6 +62,8 @@ class Watch(Struct, eq=False):
     """That of the terrain at the last comparison."""
     searched_tiles: int = 0
     """How far around the solid start at which an avatar waits there is no open ground."""
+    trail: trails.Trail | None = None
+    """Kept from the time at which it first comes near a zone of another group."""
 
 
 class Obstacles:
@@ -66,6 +74,8 @@ class Obstacles:
         self.waiting: dict[Watch, None] = {}
         """The entities that wait for a detour, a landing or chunks."""
         self._watches: dict[Entry, Watch] = {}
+        self._with_trails: dict[Watch, None] = {}
+        self._router = core.router
         self._zones = zones
         self._store = core.dispatcher.store
         self._outcomes = core.outcomes
@@ -78,6 +88,7 @@ class Obstacles:
         self.by_chunk.clear()
         self.waiting.clear()
         self._watches.clear()
+        self._with_trails.clear()
         self._reported_maps.clear()
 
     def is_verified(self, entry: Entry) -> bool:
@@ -95,12 +106,19 @@ class Obstacles:
             watch = self._watches[entry] = Watch(zone, entry, terrain)
         if is_new or watch.route is not entry.route:
             watch.is_verified = not is_new
+            if is_new:
+                watch.route = None  # it has been elsewhere since
+                (watch.trail or deque()).clear()
             self._index(watch)
             if is_new or entity.cs_intent == LAND:
                 self._repair(watch, self._turn.world_time)
 
     def _index(self, watch: Watch) -> None:
-        route = watch.route = watch.entry.route
+        former, route = watch.route, watch.entry.route
+        if watch.trail is not None and former is not None:
+            horizon = min(self._turn.world_time - trails.RECENT_S, self._zones.terrains.replicas.horizon)
+            trails.extend(watch.trail, former, route, horizon)
+        watch.route = route
         bounds = route.bounds()
         (left, top), (right, bottom) = tile_at(watch.terrain, bounds[:2]), tile_at(watch.terrain, bounds[2:])
         left, top, right, bottom = watch.bounds = left - 1, top - 1, right + 1, bottom + 1
@@ -110,6 +128,18 @@ class Obstacles:
             watch.span, watch.keys = span, tuple(watch.terrain.keys_within(*watch.bounds))
             for key in watch.keys:
                 self.by_chunk.setdefault((watch.terrain, key), {})[watch] = None
+            if watch.trail is None and self._is_near_other_group(watch):
+                watch.trail, self._with_trails[watch] = deque(), None
+
+    def _is_near_other_group(self, watch: Watch) -> bool:
+        """Whether another group can own a chunk of an entity's route, or an entity that covers its tiles."""
+        zone, side = watch.zone, CHUNK_TILES / watch.terrain.resolution
+        left, top, right, bottom = (index * side for index in watch.span)
+        return any(
+            not self._router.is_local(region.address)
+            and region.is_near((left, top, right + side, bottom + side), zone.world.overhang)
+            for region in neighbors_of(zone.world.declared, zone.region)
+        )
 
     def _unindex(self, watch: Watch) -> None:
         for key in watch.keys:
@@ -123,6 +153,7 @@ class Obstacles:
         for watch in [watch for watch in self._watches.values() if not self._is_current(watch)]:
             self._unindex(self._watches.pop(entry := watch.entry))
             self.waiting.pop(watch, None)
+            self._with_trails.pop(watch, None)
             if entry.body and entry.route.speed and entry.route.end <= self._turn.world_time:
                 # Otherwise a later wall on its old path would put it back when the zone is loaded again.
                 arrived = standing_at(entry.route.destination, entry.route.end, 0)
@@ -131,12 +162,62 @@ class Obstacles:
     def _is_current(self, watch: Watch) -> bool:
         return bool(watch.entry.body) and self._zones.loaded.get(watch.zone.name) is watch.zone
 
+    # --- trails ---
+
+    def _walked(self, watch: Watch, since: float) -> list[Stretch]:
+        route, now = watch.entry.route, self._turn.world_time
+        current = [Stretch(route.data, route.start, min(now, route.end))] if route.start < route.end else []
+        return list(trails.since([*(watch.trail or ()), *current], since))
+
+    def unconfirmed_trail(self, entry: Entry, route: Route) -> list[Stretch]:
+        """Return where an entity that leaves on a route has walked since its replicas were confirmed."""
+        watch, terrains = self._watches.get(entry), self._zones.terrains
+        if watch is None or watch.trail is None:
+            return []
+        now, confirmed_at = self._turn.world_time, terrains.replicas.confirmed_at
+        if dist(entry.route.position(now), route.position(now)) > HANDOVER_MARGIN:
+            return []  # it has teleported
+        trail: list[Stretch] = []
+        for stretch in self._walked(watch, terrains.replicas.horizon):
+            left, top, right, bottom = (
+                each * watch.terrain.resolution for each in read_route(stretch.route).bounds()
+            )
+            keys = watch.terrain.keys_within(left, top, right, bottom)
+            since = min(confirmed_at.get(terrains.id_of(watch.terrain, key), inf) for key in keys)
+            unconfirmed = list(trails.since([stretch], since))
+            # A wall that is known here was built behind the entity, and the next zone cannot tell.
+            if trails.before_wall(unconfirmed, watch.terrain.in_units) is None:
+                trail += unconfirmed
+        return trail
+
+    def adopt_trail(self, entry: Entry, trail: list[Stretch]) -> None:
+        """Check the trail of an entity that has arrived against the walls that this group knows."""
+        if (watch := self._watches.get(entry)) is not None:
+            watch.trail, self._with_trails[watch] = deque(trail), None
+            self._put_back(watch, trails.before_wall(trail, watch.terrain.in_units))
+
+    def _put_back(self, watch: Watch, point: Point | None, closed: Container[Tile] = ()) -> None:
+        zone, entry, now = watch.zone, watch.entry, self._turn.world_time
+        if point is None or not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
+            return
+        if entity.route != entry.route.data:
+            return  # a handler has just moved it
+        repair = Repair(watch.terrain.in_units, entry.kind, entry.route, entity.cs_intent, entity.speed, now)
+        repair.restart_at(point)
+        (watch.trail or deque()).clear()
+        watch.route = None
+        self._store.set_transient(entry.body, INTENT, repair.intent)
+        self._zones.reroute(entity, zone, entry, repair.route, now)
+        self._index(watch)
+        self._repair(watch, now, closed or [tile_at(watch.terrain, point)])
+        self._outcomes.save_transients(entry.body)
+
     # --- repairs ---
 
     def apply_changes(self) -> None:
         """Repair the routes near the tiles that have changed, and in the chunks that have become known."""
         terrains = self._zones.terrains
-        changes, terrains.changes = terrains.changes, {}
+        changes, late, terrains.changes, terrains.late = terrains.changes, terrains.late, {}, {}
         affected: dict[Watch, float] = {}
         closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}
         for (terrain, key), (time, before, after, version) in changes.items():
@@ -144,7 +225,10 @@ class Obstacles:
             if before is not None:
                 if not (tiles := _changed_tiles(key, before, after)):
                     continue
-                closed[terrain].update(tile for tile, is_solid in tiles.items() if is_solid)
+                walls = [tile for tile, is_solid in tiles.items() if is_solid]
+                closed[terrain].update(walls)
+                if walls and (terrain, key) in late:
+                    self._undo_passages(terrain, walls, late[terrain, key])
                 (left, right), (top, bottom) = ((min(axis), max(axis)) for axis in zip(*tiles, strict=True))
             for watch in self.by_chunk.get((terrain, key), ()):
                 if before is None and watch.version >= version:
@@ -154,6 +238,12 @@ class Obstacles:
                     affected.setdefault(watch, time)
         for watch, time in affected.items():
             self._repair(watch, time, closed[watch.terrain])
+
+    def _undo_passages(self, terrain: Terrain, walls: list[Tile], since: float) -> None:
+        for watch in [watch for watch in self._with_trails if watch.terrain is terrain]:
+            if watch.entry.route.end > since or (watch.trail and watch.trail[-1].until > since):
+                trail = self._walked(watch, since)
+                self._put_back(watch, trails.before_tiles(trail, walls, terrain.resolution), walls)
 
     def run_waiting(self, until: float) -> Iterator[Zone]:
         """Give each waiting entity a turn until a Unix time, and yield its zone."""

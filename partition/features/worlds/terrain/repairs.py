@@ -69,12 +69,21 @@ class Repair(Struct):
             self._leave_wall(point, since, closed)
         is_interrupted = self.route is not former
         if is_interrupted and self.intent == WALK and since < former.end:
-            bounds, limit = former.bounds(), MAX_SEARCH_TILES // tiles.resolution
-            reach = min(round(dist(bounds[:2], bounds[2:])) + DETOUR_MARGIN, limit)
-            self.intent = "{} {} {} {}".format(DETOUR, *former.destination, reach)
+            self._plan_detour(former)
         self._drop_blocked_past(since)
         if self.intent.startswith(HOLD):
             self._slide_again(since if is_interrupted else self.now, is_interrupted)
+
+    def restart_at(self, point: Point) -> None:
+        """Put the entity back to a point of its trail, from where a walk or a held key continues."""
+        if self.intent == WALK:
+            self._plan_detour(self.route)
+        self.route = standing_at(point, self.now, self.route.speed)
+
+    def _plan_detour(self, route: Route) -> None:
+        bounds, limit = route.bounds(), MAX_SEARCH_TILES // self.tiles.resolution
+        reach = min(round(dist(bounds[:2], bounds[2:])) + DETOUR_MARGIN, limit)
+        self.intent = "{} {} {} {}".format(DETOUR, *route.destination, reach)
 
     def find_detour(self) -> None:
         """Continue to the goal of a walk that a wall has cut, or stop if there is no path."""

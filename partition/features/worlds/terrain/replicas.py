@@ -2,12 +2,13 @@
 
 A group subscribes to the chunks of other groups that it has loaded, and their owners push each change. All of
 this is volatile: subscriptions are renewed with a checksum of each replica, which repairs whatever a failover
-or a split has lost.
+or a split has lost. Each change says since when it has applied, for `trails`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import Final
 from zlib import crc32
 
@@ -36,11 +37,25 @@ class ChunkData(StoredRecord):
         """A number that changes with the tiles."""
         return crc32(self.changes + self.blockers, len(self.ground))
 
+    def as_row(self, oid: int) -> tuple[int, bytes, bytes, bytes]:
+        """Return the chunk as `ChunkReplicas` has it."""
+        return oid, self.ground, self.changes, self.blockers
+
 
 class Replicas:
-    """Both sides of the subscriptions. `on_change` gets the ID of each chunk that may have changed."""
+    """Both sides of the subscriptions.
 
-    def __init__(self, core: Core, on_change: Callable[[int], None]) -> None:
+    `on_change` gets the ID of each chunk that may have changed, and since when, or 0 if just now.
+    """
+
+    def __init__(self, core: Core, on_change: Callable[[int, float], None]) -> None:
+        self.applies_since: dict[int, float] = {}
+        """For a change that is about to be stored, when another group has made it."""
+        self.confirmed_at: dict[int, float] = {}
+        """When each replica was last known to be current. Groups of release 0.5.0 do not say so."""
+        self.horizon = inf
+        """The earliest of those times at the last renewal."""
+        self._sent_checksums: dict[int, int] = {}
         self._postponed = core.executor.postponed
         self._settling = core.outcomes.settling
         self._on_change = on_change
@@ -75,11 +90,11 @@ class Replicas:
 
     # --- the subscriber ---
 
-    def update(self, oid: int, data: ChunkData) -> None:
-        """Replace a replica."""
+    def update(self, oid: int, data: ChunkData, since: float | None = None) -> None:
+        """Replace a replica. Without `since`, it may have changed at any time since it was confirmed."""
         self._replicas[oid] = data
         self._missing.discard(oid)
-        self._on_change(oid)
+        self._on_change(oid, self.confirmed_at.get(oid, 0.0) if since is None else since)
         self._awaited_since.pop(oid, None)
         self._postponed.wake(oid)
 
@@ -99,11 +114,14 @@ class Replicas:
         self._request(self._replicas)
         now = self._turn.world_time
         self._subscribers = {oid: ends for oid, ends in self._subscribers.items() if max(ends.values()) > now}
+        self._sent_checksums = {oid: self._sent_checksums[oid] for oid in self._subscribers}
+        self.horizon = min(self.confirmed_at.values(), default=inf)
 
     def keep_only(self, oids: Iterable[int]) -> None:
         """Drop all other replicas."""
         self._replicas = {oid: self._replicas[oid] for oid in oids if oid in self._replicas}
         self._awaited_since = {oid: at for oid, at in self._awaited_since.items() if oid in self._replicas}
+        self.confirmed_at = {oid: at for oid, at in self.confirmed_at.items() if oid in self._replicas}
 
     def _request(self, oids: Iterable[int]) -> None:
         by_group: dict[int, list[tuple[int, int]]] = {}
@@ -119,30 +137,43 @@ class Replicas:
     def _on_replicas(self, message: ChunkReplicas) -> None:
         for oid, ground, changes, blockers in message.chunks:
             if oid in self._replicas:
-                self.update(oid, ChunkData(ground, changes, blockers))
-        self._settling.emit()
+                former = self._replicas[oid]
+                is_next = former is not None and former.checksum == message.replaces
+                self.update(oid, ChunkData(ground, changes, blockers), message.at if is_next else None)
+        for oid in (*message.unchanged, *(chunk[0] for chunk in message.chunks)):
+            if not message.at:
+                self.confirmed_at.pop(oid, None)
+            elif oid in self._replicas:
+                self.confirmed_at[oid] = max(message.at, self.confirmed_at.get(oid, 0.0))
+        if message.chunks:
+            self._settling.emit()
 
     # --- the owner ---
 
     def on_stored(self, image: Image) -> None:
         """Pass on the change of one of this group's chunks."""
-        self._on_change(image.oid)
-        for address, end in self._subscribers.get(image.oid, {}).items():
-            if end > self._turn.world_time:
-                self._send(address, {image.oid: self._read_own(image.oid)})
+        oid, now = image.oid, self._turn.world_time
+        since = self.applies_since.pop(oid, 0.0)
+        self._on_change(oid, since)
+        if oid in self._subscribers:
+            data = self._read_own(oid)
+            replaced, self._sent_checksums[oid] = self._sent_checksums[oid], data.checksum
+            for address, end in self._subscribers[oid].items():
+                if end > now:
+                    change = ChunkReplicas(address, [data.as_row(oid)], since or now, replaces=replaced)
+                    self._router.send_volatile(address, change)
 
     def _on_wanted(self, wanted: ChunksWanted) -> None:
-        outdated = {}
+        answer = ChunkReplicas(wanted.by, [], self._turn.world_time)
         for oid, checksum in wanted.checksums:
             if self._router.is_local(oid):  # unless the sender has not learned of a split yet
-                self._subscribers.setdefault(oid, {})[wanted.by] = self._turn.world_time + SUBSCRIPTION_S
+                self._subscribers.setdefault(oid, {})[wanted.by] = answer.at + SUBSCRIPTION_S
+                data = self._read_own(oid)
+                current = self._sent_checksums[oid] = data.checksum
+                if current == checksum:
+                    answer.unchanged.append(oid)
                 # The borrower of a lent chunk may have a newer version than its owner.
-                may_be_newer = checksum != MISSING and oid in self._store.lent
-                if not may_be_newer and (data := self._read_own(oid)).checksum != checksum:
-                    outdated[oid] = data
-        if outdated:
-            self._send(wanted.by, outdated)
-
-    def _send(self, address: int, chunks: dict[int, ChunkData]) -> None:
-        rows = [(oid, data.ground, data.changes, data.blockers) for oid, data in chunks.items()]
-        self._router.send_volatile(address, ChunkReplicas(address, rows))
+                elif checksum == MISSING or oid not in self._store.lent:
+                    answer.chunks.append(data.as_row(oid))
+        if answer.chunks or answer.unchanged:
+            self._router.send_volatile(wanted.by, answer)

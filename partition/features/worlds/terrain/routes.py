@@ -32,7 +32,7 @@ def is_walkable(tiles: TileMap, route: Route) -> bool:
 def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> float | None:
     """Return when a part of a route first touches a solid tile. Unknown chunks do not count."""
     if since < until:
-        for begin, end in pairwise(_corner_times(route, since, until)):
+        for begin, end in pairwise(corner_times(route, since, until)):
             if (time := _bisect_leg(tiles, route, begin, end)) is not None:
                 return time
     return None
@@ -49,13 +49,14 @@ def _bisect_leg(tiles: TileMap, route: Route, begin: float, end: float) -> float
     return _bisect_leg(tiles, route, middle, end) if time is None else time
 
 
-def _corner_times(route: Route, since: float, until: float) -> list[float]:
+def corner_times(route: Route, since: float, until: float) -> list[float]:
+    """Return two times, and those between them at which a route turns."""
     return [since, *(time for time, _ in route.corners() if since < time < until), until]
 
 
 def part_of(tiles: TileMap, route: Route, since: float, until: float) -> Route:
     """Return the part of a route between two times."""
-    points = map(route.position, _corner_times(route, since, max(since, until)))
+    points = map(route.position, corner_times(route, since, max(since, until)))
     n = tiles.resolution
     rounded = [to_hundredths(coordinate * n) / (PRECISION * n) for point in points for coordinate in point]
     return read_route(pack_route(since, route.speed, rounded))

@@ -9,14 +9,17 @@ The time limit can interrupt a handler at any step of a load, so a chunk is regi
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping, Sequence
+from functools import lru_cache
 from itertools import pairwise, product
 from math import ceil, floor, hypot
 from mmap import mmap
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.protocol.references import Ref
+from connserver.world import Entity
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
     CHUNK_TILES,
@@ -45,6 +48,9 @@ SHORT_PATH: Final = 20.0
 
 SMALL_MAP_AREA: Final = 128 * 128
 """A larger grid is mapped, so that only its loaded rows take memory."""
+
+cached_blockers: Final = lru_cache(16)(read_blockers)
+"""Like `read_blockers`, for callers that do not change the result."""
 
 _UNKNOWN: Final = bytes([SOLID | OPAQUE]) * CHUNK_AREA
 _IS_SOLID, _IS_OPAQUE = (bytes(bool(flags & flag) for flags in range(256)) for flag in (SOLID, OPAQUE))
@@ -107,7 +113,7 @@ class Terrain(TileMap):
         snapshot = chunk.tiles
         if chunk.data.blockers:
             flags = bytearray(snapshot.flags)
-            for index, added in self.blocked_tiles(read_blockers(chunk.data.blockers)).items():
+            for index, added in self.blocked_tiles(cached_blockers(chunk.data.blockers)).items():
                 flags[index] |= added
             snapshot = replace(snapshot, flags=bytes(flags))
         self._unknown.discard(key)
@@ -118,10 +124,11 @@ class Terrain(TileMap):
 
     def blocked_tiles(self, blockers: Mapping[int, Blocker]) -> dict[int, int]:
         """Return the flags that entities add to the tiles of a chunk, by index."""
-        by_kind, flags = self.world.blocking_flags, dict[int, int]()
-        for kind, indexes in blockers.values():
-            for index in indexes:
-                flags[index] = flags.get(index, 0) | by_kind.get(kind, 0)
+        listed, flags = self.world.listed_kinds, dict[int, int]()
+        for name, indexes in blockers.values():
+            if name in listed and (added := listed[name][1]):
+                for index in indexes:
+                    flags[index] = flags.get(index, 0) | added
         return flags
 
     def keep_only(self, keys: Container[ChunkKey]) -> None:
@@ -240,6 +247,22 @@ class Terrain(TileMap):
         if not self._contains(x, y):
             raise ValueError(f"({x}, {y}) is outside the map, which has {self.width} × {self.height} tiles")
         self.draft.set_tile(self, floor(x), floor(y), self._layer_index(layer), tile)
+
+    def entity_at(self, x: float, y: float, kind: Any = None) -> Ref[Any] | None:
+        if self.draft is None:
+            raise TypeError("entity_at: this map is from an earlier handler; use self.tiles or world.tiles()")
+        listed, numbers = self.world.listed_kinds, self.world.numbers_of(kind or Entity)
+        if kind is not None and not any(self.world.kinds[number].declared.size for number in numbers):
+            raise TypeError(
+                f"entity_at: {kind!r:.80} covers no tiles; declare it with size=(1, 1) or `blocks`"
+            )
+        if not self._contains(x, y):
+            return None
+        key, index = locate(floor(x), floor(y))
+        for oid, (name, indexes) in reversed([*self.draft.blockers(self, key).items()]):
+            if index in indexes and name in listed and listed[name][0].number in numbers:
+                return Ref(oid)
+        return None
 
     def is_free(self, x: float, y: float) -> bool:
         if not (0.0 <= x < self.width and 0.0 <= y < self.height):

@@ -14,7 +14,7 @@ from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, ChunkTiles, read
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
 from partition.callbacks.blocked import ChunkName
 from partition.callbacks.context import RunContext
-from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
 from partition.features.worlds.layout import region_at
@@ -22,6 +22,7 @@ from partition.features.worlds.records import record_id
 from partition.features.worlds.terrain.blockers import BlockerReports
 from partition.features.worlds.terrain.draft import TileDraft
 from partition.features.worlds.terrain.generation import Generation
+from partition.features.worlds.terrain.keeping import ChunkKeeper
 from partition.features.worlds.terrain.replicas import Replicas
 from partition.features.worlds.terrain.stand_ins import StandIns
 from partition.features.worlds.terrain.terrain import LoadedChunk, Terrain, tile_of
@@ -42,6 +43,9 @@ class Terrains:
         self.generation = Generation(core, StandIns(core, self.id_of))
         self.replicas = Replicas(core, self._reload)
         self.blockers = BlockerReports(core, self)
+        self.keeper = ChunkKeeper(core, self)
+        self.late: dict[tuple[Terrain, ChunkKey], float] = {}
+        """For the `changes` that have come from other groups, since when they have applied there."""
         self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes, int]] = {}
         """Until routes are repaired: when a chunk changed, its former and new flags, and the version."""
         self._core = core
@@ -56,11 +60,18 @@ class Terrains:
         self.loaded.clear()
         self._chunks.clear()
         self.changes.clear()
+        self.late.clear()
+        self.keeper.tasks.clear()
         self.blockers.clear()
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
         worlds = self._dispatcher.plugins.worlds.values()
         kinds = [chunk_kind(world.name) for world in worlds if world.declared.editable]
         self._core.outcomes.image_listeners |= dict.fromkeys(kinds, self.replicas.on_stored)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `sweep` or the keeper has anything to do."""
+        return bool(self.loaded or self.replicas or self.keeper.tasks)
 
     def get(self, world: WorldKind, place: str) -> Terrain:
         """Return the terrain of a place in an editable world."""
@@ -113,6 +124,8 @@ class Terrains:
             )
         if base is None and (base := self.unchanged(terrain, key, wait=wait)) is None:
             return None
+        if not data.ground and terrain.contents.generate is not None:
+            self.keeper.note_generated(terrain, key)
         missing = () if former is not None and base is former.base else compress(count(), base.outside)
         if any(terrain._contains(*tile_of(key, index)) for index in missing):
             if (grown := self.unchanged(terrain, key, wait=wait)) is None:
@@ -132,11 +145,13 @@ class Terrains:
             return terrain.contents.cut(key)
         return self.generation.tiles(terrain, key, wait=wait)
 
-    def _reload(self, oid: int) -> None:
+    def _reload(self, oid: int, since: float) -> None:
         if oid in self._chunks:
             terrain, key = self._chunks[oid]
             if (chunk := self.load(terrain, key)) is not terrain.loaded.get(key):
                 terrain.install(key, chunk)
+                if 0 < since < self._core.turn.world_time and (terrain, key) in self.changes:
+                    self.late[terrain, key] = min(since, self.late.get((terrain, key), since))
 
     def note_change(self, terrain: Terrain, key: ChunkKey, old: ChunkTiles | None, new: ChunkTiles) -> None:
         """Add a new snapshot of a chunk to `changes`."""
@@ -166,15 +181,14 @@ class Terrains:
         self._chunks = {oid: at for oid, at in self._chunks.items() if at[1] in needed.get(at[0], ())}
         self.generation.keep_only(needed)
 
-    def reset(self, instance: Zone) -> None:
+    def reset(self, instance: Zone, caller: Caller, cause: str) -> None:
         """Delete the stored chunks of an instance."""
         store = self._dispatcher.store
         for oid in store.ids_in(chunk_kind(instance.world.name), partition_of(instance.region.address)):
             chunk = None if store.is_damaged(oid) else store.live(oid)
             if isinstance(chunk, StoredChunk) and chunk.place == instance.region.place:
-                self._delete(oid)
+                self._delete(oid, caller, cause)
 
-    def _delete(self, oid: int) -> None:
-        if not self._core.executor.wait_if_lent(oid, Repeat("reset", self._delete, (oid,))):
-            outcome = self._dispatcher.admin_delete(oid, SYSTEM_CALLER, "instance end")
-            self._core.outcomes.apply(outcome, SYSTEM_CALLER)
+    def _delete(self, oid: int, caller: Caller, cause: str) -> None:
+        if not self._core.executor.wait_if_lent(oid, Repeat("reset", self._delete, (oid, caller, cause))):
+            self._core.outcomes.apply(self._dispatcher.admin_delete(oid, caller, cause), caller)

@@ -2,7 +2,9 @@
 
 import pytest
 
-from connserver import Refused
+from connserver import Context, Plugin, Refused, method
+from connserver.testing import TestWorld
+from connserver.world import Avatar, TileMap, World, own
 from tests.unit.partition.features.worlds.yard import Yard
 
 START, NEAR, ACROSS = (28.5, 5.5), (24.5, 5.5), (40.5, 5.5)
@@ -109,3 +111,57 @@ def test_a_failed_handler_is_not_repeated():
     yard.walker(START, NEAR)
     yard.advance(2)
     assert runs == [NEAR]
+
+
+def errands(signature_takes_purpose=True):
+    plugin = Plugin("game", "1.0")
+    land = World(plugin, "land", TileMap.empty(64, 8), zone_size=32, sight=6)
+
+    @land.avatar("porter")
+    class Porter(Avatar):
+        done: list[str] = own([])
+
+        def on_arrive(self, ctx: Context, purpose: str = "") -> None:
+            self.done.append(purpose)
+
+        if not signature_takes_purpose:
+
+            def on_arrive(self, ctx: Context) -> None:
+                pass
+
+        @method("land.go")
+        def go(self, ctx: Context, steps: list[tuple[float, str]], follows: bool = False) -> None:
+            for x, purpose in steps:
+                if follows:
+                    self.follow((x, 4), purpose=purpose)
+                else:
+                    self.walk_to(x, 4, purpose=purpose)
+
+    return plugin
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_on_arrive_gets_the_purpose_of_the_walk_that_has_ended(follows):
+    world = TestWorld([errands()], 2)
+    view = world.login("ann").world("land")
+    view.call("land.go", steps=[[26, "deliver"]], follows=follows)  # across the border
+    world.restart(0)
+    world.advance(3)
+    view.call("land.go", steps=[[10, "replaced"]], follows=follows)
+    view.walk_to(24, 4)
+    world.advance(2)
+    assert view.me["done"] == ["deliver", ""]
+
+
+def test_a_walk_that_has_just_ended_keeps_its_purpose_when_the_next_begins():
+    world = TestWorld([errands()])
+    view = world.login("ann").world("land")
+    view.call("land.go", steps=[[32, "here"], [33, "there"]])
+    world.advance(1)
+    assert view.me["done"] == ["here", "there"]
+
+
+def test_a_purpose_that_on_arrive_cannot_receive_is_an_error():
+    world = TestWorld([errands(signature_takes_purpose=False)])
+    world.login("ann").world("land").call("land.go", steps=[[30, "deliver"]])
+    assert "would never learn the `purpose`" in str(world.incidents)

@@ -1,7 +1,9 @@
 """Generated maps in a world: their spawn points, and the thread that a worker uses."""
 
+import random
 import sys
 import threading
+from itertools import count
 from math import inf
 from unittest.mock import patch
 
@@ -10,6 +12,8 @@ import pytest
 from connserver import Context
 from connserver.testing import TestWorld
 from connserver.world import Entity, TileMap
+from connserver.world.maps import MapWarning
+from partition.callbacks import generator_checks
 from partition.features.worlds.terrain import generation, generator_thread
 from partition.features.worlds.terrain.generation import Generation
 from tests.support.builders import GRASS, WALL, WATER, enter, quarry
@@ -338,3 +342,30 @@ def test_an_endless_loop_is_interrupted_and_its_chunk_is_tried_again(gate, monke
     world.advance(31)
     finish(world)
     assert bushes(world).keys() == {220, 226}
+
+
+@pytest.mark.parametrize(
+    ("number", "problem"),
+    [(count(1).__next__, "in two different ways"), (lambda: int(random.random() < 0), "the module `random`")],
+)
+def test_a_generator_that_is_not_deterministic_is_reported_at_load(number, problem):
+    def make(chunk):
+        chunk.set_tile("ground", chunk.left, 0, number())
+
+    with pytest.warns(MapWarning, match=rf"test_generation.py:\d+: .* map main .*{problem}"):
+        TestWorld([game_of(make).plugin])
+
+
+def test_a_generator_that_never_returns_does_not_hold_up_the_load(monkeypatch):
+    ended = threading.Event()
+
+    def make(chunk):
+        try:
+            while True:
+                str(chunk)
+        finally:
+            ended.set()
+
+    monkeypatch.setattr(generator_checks, "TIME_LIMIT_S", 0.05)
+    TestWorld([game_of(make).plugin])
+    assert ended.wait(30)

@@ -1,0 +1,43 @@
+"""Runs the functions of a world's generated maps at load, and warns if one is not deterministic."""
+
+from __future__ import annotations
+
+import ctypes
+import warnings
+from contextlib import suppress
+from threading import Thread
+from typing import Final
+
+from connserver.plugin.source_lines import source_of
+from connserver.world.declarations import WorldDeclaration
+from connserver.world.maps import MapWarning
+from connserver.world.maps.contents import Contents
+from connserver.world.maps.determinism import find_randomness
+
+TIME_LIMIT_S: Final = 2.0
+"""A function that fails or is too slow is reported when a player needs its chunk."""
+
+
+def warn_of_randomness(world: WorldDeclaration) -> None:
+    """Issue a `MapWarning` for each such map. It is no error, because released games must keep loading."""
+    for name, tiles in world.named_maps.items():
+        if tiles.contents.generate is not None and (problem := _probe(tiles.contents)):
+            source = source_of(tiles.contents.generate)
+            text = f"{source.file}:{source.line}: the function of the map {name} is not deterministic"
+            warnings.warn_explicit(f"{text}: {problem}", MapWarning, source.file, source.line)
+
+
+def _probe(contents: Contents) -> str:
+    problems = []
+
+    def run() -> None:
+        with suppress(BaseException):
+            problems.append(find_randomness(contents))
+
+    thread = Thread(target=run, name="generator check", daemon=True)
+    with suppress(RuntimeError):  # its stack does not fit in memory
+        thread.start()
+        thread.join(TIME_LIMIT_S)
+    if thread.is_alive() and thread.ident is not None:
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), ctypes.py_object(SystemExit))
+    return problems[0] if problems else ""

@@ -1,0 +1,285 @@
+"""The life of instances: their state objects, their owners, and their deletion.
+
+An instance has a `StoredInstance` from its first entity or state object until it is cleared. That record
+copies the `owner` of the state, so retention and erasure do not depend on the plugin that is running.
+
+Invariant: the partition of an instance's `holder` has an `Ownership`, or a message to store one is on its
+way. A user who is deleted before it arrives is not made the owner.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from math import inf
+from typing import Final
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid, named_id, parse_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.records import replace
+from connserver.world import Entity, Instance
+from connserver.world.places import split_place
+from connserver.world.world import avatar_id
+from partition.callbacks.arguments import NAME_ARGUMENT
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance, ClearInstancesOf
+from partition.callbacks.world_table import InstanceKind
+from partition.features.core import Core
+from partition.features.worlds.layout import is_instance, place_of, world_of, zone_address
+from partition.features.worlds.population import Spawner
+from partition.features.worlds.records import Ownership, StoredInstance, instance_id, ownership_id, ownerships
+from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.scans import Scan
+from partition.kernel.signals import Signal
+from partition.messages.operations import CallObject
+from partition.messages.pending_requests import PendingRequest
+from partition.messages.world_operations import ClearZone, OwnerMissing, SetOwnership
+from partition.objects.kinds import USER
+
+CLEARED: Final = "instance end"
+"""The cause of the deletions in the history."""
+
+_seeded_reference = re.compile("([0-9a-f]{16})#").match
+
+
+class Instances:
+    """The instances of a group, and the lists of those that its users own."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner) -> None:
+        self.evicted: Signal[[Entity]] = Signal()
+        """An avatar is in an instance that was deleted with its user."""
+        self.expiring: dict[float, OrderedDict[str, float]] = {}
+        """By how long they are kept: when each instance that can expire last had a player, oldest first.
+
+        A failover or a reload starts the wait again.
+        """
+        self._zones = zones
+        self._spawner = spawner
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._scans = core.scans
+        self._turn = core.turn
+        core.outcomes.handle(ClearInstance, self._request_clearing)
+        core.outcomes.handle(ClearInstancesOf, self._request_deletions)
+        core.router.handle(ClearZone, self._on_clear)
+        core.router.handle(SetOwnership, self._on_set_ownership)
+        core.router.handle(OwnerMissing, self._on_owner_missing)
+
+    def load(self) -> None:
+        """Start to visit the stored instances, for a new primary, new plugins or a new feature level."""
+        self.expiring = {}
+        for world in self._dispatcher.plugins.worlds.values():
+            for state in world.instances.values():
+                self._outcomes.image_listeners[state.kind.name] = self._on_state
+        self._scans.start("instances", self._visit_all())
+
+    def _visit_all(self) -> Scan:
+        for partition in self._objects.partitions(StoredInstance):
+            for _, stored in self._objects.in_partition(StoredInstance, partition):
+                self._update(stored, stored, is_urgent=False)
+            yield 1
+
+    def _read(self, zone: str) -> StoredInstance | None:
+        return self._objects.get(instance_id(zone), StoredInstance)
+
+    def _update(self, former: StoredInstance | None, new: StoredInstance, *, is_urgent: bool = True) -> None:
+        """Store a record if it has changed, and apply what follows from it."""
+        zone = new.zone
+        if self._dispatcher.level >= FeatureLevel.RETRIES:
+            new = replace(new, holder=_holder_of(new))
+        if new != former:
+            self._objects.put(instance_id(zone), new)
+        if former is not None and former.holder not in (0, new.holder):
+            self._router.send(former.holder, SetOwnership(former.holder, zone, is_held=False))
+        if new.holder and (former is None or (former.holder, former.owner) != (new.holder, new.owner)):
+            change = SetOwnership(new.holder, zone, owner=new.owner, former=former.owner if former else 0)
+            self._router.send(new.holder, change)
+        self._end_wait(zone)
+        self._restart_wait(new)
+        self._zones.terrains.keeper.keep(new, is_urgent=is_urgent)
+
+    # --- entities and players ---
+
+    def note_arrival(self, zone: str) -> None:
+        """Record that a zone has an entity, if it is an instance."""
+        if not is_instance(zone):
+            return
+        if (stored := self._read(zone)) is None:
+            self._update(None, stored := StoredInstance(zone, self._turn.world_time))
+        else:
+            self._restart_wait(stored)
+        if (state := self._kind_of(zone)) is not None and state.id_of(zone) not in self._store:
+            self._create_state(stored, state)
+
+    def note_players(self, zone: str) -> None:
+        """Record that a zone has players now."""
+        for instances in self.expiring.values():
+            if zone in instances:
+                instances[zone] = self._turn.world_time
+                instances.move_to_end(zone)
+
+    def created_at(self, zone: str) -> float:
+        """Return when an instance was created or last cleared, or 0 for another zone."""
+        stored = self._read(zone) if is_instance(zone) else None
+        return 0.0 if stored is None else stored.created_at
+
+    # --- state objects ---
+
+    def _kind_of(self, zone: str) -> InstanceKind | None:
+        world = self._dispatcher.plugins.worlds.get(world_of(zone))
+        return world.instance_at(place_of(zone)) if world is not None else None
+
+    def _create_state(self, stored: StoredInstance, state: InstanceKind) -> None:
+        name = split_place(place_of(stored.zone))[1]
+        self._call(stored.zone, state, "_cs_create", {NAME_ARGUMENT: name, "owner": _ref(stored.owner)})
+
+    def _call(self, zone: str, state: InstanceKind, method: str, arguments: Message) -> None:
+        oid = state.id_of(zone)
+        call = CallObject(oid, state.methods[method].name, arguments, SYSTEM_CALLER, 0, is_quiet=True)
+        self._router.send(oid, call)
+
+    def _on_state(self, image: Image) -> None:
+        if image.data is None:
+            self._on_state_deleted(image.oid)
+            return
+        live = self._zones.states.read_instance(image.oid)
+        if not isinstance(live, Instance) or (zone := live.DECLARATION.zone_of(live)) is None:
+            return
+        former, state = self._read(zone), self._kind_of(zone)
+        stored = former or StoredInstance(zone, self._turn.world_time)
+        new = replace(stored, state=image.oid, owner=live.owner.oid if live.owner else 0)
+        if new != former:
+            self._update(former, new)
+        if state is not None and stored.state != image.oid and "on_start" in state.methods:
+            self._call(zone, state, "on_start", {})
+        if zone in self._zones.loaded:
+            self._zones.states.show_in(self._zones.loaded[zone])
+
+    def _on_state_deleted(self, oid: int) -> None:
+        """Reset the state but keep its owner, or deleting the object would let the whole instance expire."""
+        for record, stored in self._objects.in_partition(StoredInstance, partition_of(oid)):
+            if stored.state == oid and (state := self._kind_of(stored.zone)) is not None:
+                self._objects.put(record, replace(stored, state=0))
+                self._create_state(stored, state)
+
+    # --- owners ---
+
+    def _on_set_ownership(self, change: SetOwnership) -> None:
+        oid, owner = ownership_id(change.holder, change.zone), change.owner
+        if not change.is_held:
+            if oid in self._store:
+                self._objects.delete(oid, Ownership.KIND)
+        elif owner and not ((name := self._dispatcher.user_name(owner)) and named_id(USER, name) == owner):
+            self._router.send(zone_address(change.zone), OwnerMissing(change.zone, owner, change.former))
+        else:
+            self._objects.put(oid, Ownership(change.holder, change.zone, is_owner=bool(owner)))
+
+    def _on_owner_missing(self, missing: OwnerMissing) -> None:
+        stored, state = self._read(missing.zone), self._kind_of(missing.zone)
+        if stored is None or stored.owner != missing.owner:
+            return
+        self._dispatcher.report(
+            f"the instance {missing.zone} keeps its former owner, because {format_oid(missing.owner)} is not "
+            "a user or has just been deleted; assign a user to `owner`, such as an avatar's `user`"
+        )
+        # Without an owner in between, two deleted users would be each other's former owner forever.
+        self._update(stored, replace(stored, owner=0))
+        if state is not None:
+            arguments: Message = {"missing": _ref(missing.owner), "former": _ref(missing.former)}
+            self._call(missing.zone, state, "_cs_revert_owner", arguments)
+
+    def _request_deletions(
+        self, effect: ClearInstancesOf, caller: Caller, request: PendingRequest | None
+    ) -> None:
+        avatar = avatar_id(effect.world, effect.user)
+        zones = [f"{effect.world}:{place}" for place in effect.places]
+        for oid, ownership in ownerships(self._objects, avatar):
+            self._objects.delete(oid, Ownership.KIND)
+            zones.append(ownership.zone)
+        for zone in dict.fromkeys(zones):
+            self._router.send(zone_address(zone), ClearZone(zone, effect.user, caller))
+
+    # --- expiry and clearing ---
+
+    def _restart_wait(self, stored: StoredInstance) -> None:
+        world = self._dispatcher.plugins.worlds.get(world_of(stored.zone))
+        kept_s = inf if world is None or stored.owner else world.declared.kept_s(place_of(stored.zone))
+        if kept_s < inf:
+            instances = self.expiring.setdefault(kept_s, OrderedDict())
+            instances[stored.zone] = self._turn.world_time
+            instances.move_to_end(stored.zone)
+
+    def _end_wait(self, zone: str) -> None:
+        for kept_s, instances in list(self.expiring.items()):
+            instances.pop(zone, None)
+            if not instances:
+                del self.expiring[kept_s]
+
+    def expire_one(self) -> bool:
+        """Delete one instance that has had no player for long enough. Returns whether there was one."""
+        now = self._turn.world_time
+        for kept_s, instances in self.expiring.items():
+            for name, occupied_at in instances.items():
+                if now - occupied_at < kept_s:
+                    break
+                zone, stored = self._zones.loaded.get(name), self._read(name)
+                # A transaction that has borrowed the state may be giving it an owner.
+                if not (zone and zone.players) and not (stored and stored.state in self._store.lent):
+                    self._on_clear(ClearZone(name))
+                    return True
+        return False
+
+    def _request_clearing(
+        self, effect: ClearInstance, caller: Caller, request: PendingRequest | None
+    ) -> None:
+        self._router.send(zone_address(effect.zone), ClearZone(effect.zone))
+
+    def _on_clear(self, clear: ClearZone) -> None:
+        """Delete an instance's state, tiles and entities, except avatars."""
+        name, caller, stored = clear.zone, clear.caller or SYSTEM_CALLER, self._read(clear.zone)
+        if (zone := self._zones.get(name)) is None:  # its map was removed, and may return
+            self._end_wait(name)
+            return
+        if stored is not None:
+            if stored.state and self._outcomes.executor.wait_if_lent(stored.state, clear):
+                return  # the transaction may transfer it
+            if clear.deleted_user and stored.owner not in (0, clear.deleted_user):
+                return
+            # First, so that removals leave no vacancies, and the state is not created again.
+            self._objects.delete(instance_id(name), StoredInstance.KIND)
+            if stored.holder:
+                self._router.send(stored.holder, SetOwnership(stored.holder, name, is_held=False))
+            if stored.state in self._store:
+                self._outcomes.apply(self._dispatcher.admin_delete(stored.state, caller, CLEARED), caller)
+        self._end_wait(name)
+        for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
+            outcome = self._dispatcher.admin_delete(entry.body, caller, CLEARED)
+            self._outcomes.apply(outcome, caller)
+            if outcome.is_skipped:
+                self._spawner.remove(parse_oid(entry.id), entry.kind, caller)
+        self._spawner.reset(zone)
+        self._zones.terrains.reset(zone, caller, CLEARED)
+        for player in list(zone.players.values()) if clear.deleted_user else ():
+            if (avatar := self._zones.read(player.entry.body)) is not None:
+                self.evicted.emit(avatar)
+        if zone.players:
+            self.note_arrival(name)
+        else:
+            del self._zones.loaded[name]
+            self._zones.awake.pop(name, None)
+
+
+def _holder_of(stored: StoredInstance) -> int:
+    """Return the avatar with whose user an instance is deleted, unless its name alone leads to it."""
+    if stored.owner:
+        return avatar_id(world_of(stored.zone), stored.owner)
+    match = _seeded_reference(split_place(place_of(stored.zone))[1])
+    return parse_oid(match[1]) if match else 0
+
+
+def _ref(user: int) -> str | None:
+    return format_oid(user) if user else None

@@ -1,0 +1,131 @@
+"""Stores the generated chunks of lasting instances, so that a new generator leaves players' homes alone."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from itertools import islice, product
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from connserver.cluster.messages import Image
+from connserver.protocol.model import pack
+from connserver.protocol.records import replace
+from connserver.world import World
+from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey
+from connserver.world.places import split_place
+from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.blocked import ChunkName
+from partition.callbacks.effects import SYSTEM_CALLER, Outcome
+from partition.callbacks.world_table import WorldKind
+from partition.features.core import Core
+from partition.features.worlds.layout import place_of, world_of
+from partition.features.worlds.records import StoredInstance, instance_id
+from partition.features.worlds.terrain.terrain import Terrain
+from partition.objects.memory import Demand, MemoryLimitReached
+
+if TYPE_CHECKING:
+    from partition.features.worlds.terrain.terrains import Terrains
+
+MAX_WHOLE_CHUNKS: Final = 64
+"""A larger instance stores each chunk when it is first loaded."""
+
+BATCH: Final = 4
+"""How many instances are worked on at a time, which bounds the generator's queue after an upgrade."""
+
+TURN_S: Final = 10.0
+"""After this time in the batch, an instance whose generator fails makes room for others."""
+
+
+class _Task(Struct):
+    keys: set[ChunkKey]
+    is_whole: bool = False
+    began_at: float = 0.0
+
+
+class ChunkKeeper:
+    """The chunks that have yet to be stored, by zone. A new primary finds them again."""
+
+    def __init__(self, core: Core, terrains: Terrains) -> None:
+        self.tasks: OrderedDict[str, _Task] = OrderedDict()
+        self.has_news = False
+        """Whether an instance has been created since `store_ready`."""
+        self._core = core
+        self._terrains = terrains
+
+    def _lasting_world(self, stored: StoredInstance | None) -> WorldKind | None:
+        """Return an instance's world if its map is generated, and it outlasts a session."""
+        world = stored and self._core.dispatcher.plugins.worlds.get(world_of(stored.zone))
+        if stored is None or not isinstance(world, WorldKind):
+            return None
+        tiles = world.declared.maps.get(split_place(place := place_of(stored.zone))[0])
+        is_lasting = stored.owner or world.declared.kept_s(place) > World.DEFAULT_KEPT_S
+        return world if is_lasting and tiles is not None and tiles.contents.generate is not None else None
+
+    def keep(self, stored: StoredInstance, *, is_urgent: bool) -> None:
+        """Begin to store an instance, if it is lasting."""
+        if stored.is_whole or (world := self._lasting_world(stored)) is None:
+            return
+        tiles, place = world.declared.map_of(place_of(stored.zone)), place_of(stored.zone)
+        columns, rows = ceil(tiles.width / CHUNK_TILES), ceil(tiles.height / CHUNK_TILES)
+        if columns * rows <= MAX_WHOLE_CHUNKS:
+            self.tasks[stored.zone] = _Task(set(product(range(columns), range(rows))), is_whole=True)
+            self.tasks.move_to_end(stored.zone, last=not is_urgent)
+            self.has_news |= is_urgent
+        elif (terrain := self._terrains.loaded.get((world.name, place))) is not None:
+            for key in terrain.loaded:
+                self.note_generated(terrain, key)
+
+    def note_generated(self, terrain: Terrain, key: ChunkKey) -> None:
+        """Note that a chunk has been loaded from the generator. This can happen within a handler."""
+        if split_place(terrain.place)[1]:
+            zone = f"{terrain.world.name}:{terrain.place}"
+            if zone in self.tasks or self._lasting_world(self._read(zone)) is not None:
+                self.tasks.setdefault(zone, _Task(set())).keys.add(key)
+                self.tasks.move_to_end(zone, last=False)
+
+    def store_ready(self) -> None:
+        """Store the chunks that have been generated, and ask for more."""
+        self.has_news, now = False, self._core.turn.world_time
+        for zone, task in list(islice(self.tasks.items(), BATCH)):
+            stored = self._read(zone)
+            if stored is None or (world := self._lasting_world(stored)) is None:
+                del self.tasks[zone]
+                continue
+            terrain = self._terrains.get(world, place_of(zone))
+            task.keys = {key for key in sorted(task.keys) if not self._store(terrain, key)}
+            task.began_at = task.began_at or now
+            if not task.keys:
+                del self.tasks[zone]
+                if task.is_whole:
+                    self._core.objects.put(instance_id(zone), replace(stored, is_whole=True))
+            elif now - task.began_at > TURN_S:
+                task.began_at = 0.0
+                self.tasks.move_to_end(zone)
+
+    def _read(self, zone: str) -> StoredInstance | None:
+        return self._core.objects.get(instance_id(zone), StoredInstance)
+
+    def _store(self, terrain: Terrain, key: ChunkKey) -> bool:
+        """Store a chunk's ground, or return False if that is not possible yet."""
+        dispatcher, oid = self._core.dispatcher, self._terrains.id_of(terrain, key)
+        data = self._terrains.replicas.read(oid)
+        if data is None or data.ground or dispatcher.store.is_damaged(oid):
+            return True
+        if oid in dispatcher.store.lent or terrain.chunk_at(key) is None:
+            return False
+        ground = terrain.loaded[key].base.pack_as_ground(terrain.layers, terrain.ids)
+        if dispatcher.memory is not None:
+            demand = Demand(written=len(ground), growth=len(ground), records=1)
+            try:
+                dispatcher.memory.check(demand, dispatcher.store.size)
+            except MemoryLimitReached:
+                return False
+        name = ChunkName(terrain.world.name, terrain.place, *key)
+        image = Image(oid, chunk_kind(name.world), 1, pack(name.fields | asdict(data) | {"ground": ground}))
+        dispatcher.store.put(image)
+        outcome = dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.chunk")
+        self._core.outcomes.apply_images(outcome)
+        return True

@@ -1,0 +1,313 @@
+"""Instances with a state and an owner: retention, transfer, export and erasure."""
+
+from functools import cache
+from math import inf
+
+import pytest
+
+from connserver import Context, Object, Plugin, Ref, method, shared
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import PluginLoadError
+from connserver.testing import TestWorld
+from connserver.world import Avatar, Entity, Instance, NewChunk, TileMap, World, WorldState, nearby
+from tests.support.assembled import assembled_world
+
+KEPT_S = 5
+
+
+@cache
+def game(ground=1, has_state=True, kept_s=KEPT_S, size=40):
+    plugin = Plugin("game", "1.0")
+
+    def make(chunk: NewChunk) -> None:
+        chunk.set_tile("ground", chunk.left + 3, chunk.top + 3, ground)
+
+    @plugin.kind("sky")
+    class Sky(WorldState):
+        day: int = shared(7)
+
+    maps = {"town": TileMap.empty(8, 8), "farm": TileMap.generated(make, size, size, start=(1, 1))}
+    land = World(plugin, "land", maps, instance_kept_s=kept_s, state=Sky, sight=4)
+
+    class Farm(Instance):
+        title: str = shared("")
+        eggs: int = 0
+        starts: int = 0
+
+        def on_start(self, ctx: Context) -> None:
+            self.starts += 1
+
+    if has_state:
+        land.instance("farm")(Farm)
+
+    @land.entity("sign")
+    class Sign(Entity):
+        text: str = nearby("")
+
+    @land.avatar("farmer", linger_s=0)
+    class Farmer(Avatar):
+        eggs: int = 0
+
+        @method("land.claim")
+        def claim(self, ctx: Context, name: str):
+            return ctx.call(ctx.objects.named(Farm, name), Farm.claim, owner=self.user)
+
+        @method("land.write")
+        def write(self, ctx: Context, text: str) -> None:
+            self.spawn(Sign, text=text)
+            self.tiles.set_tile("ground", 2, 2, 9)
+
+        @method("land.collect")
+        def collect(self, ctx: Context, title: str = "", leaves_to: str = "") -> bool:
+            if leaves_to:
+                self.teleport(map="farm", instance=leaves_to)
+            if farm := Farm.of(self):
+                farm.eggs, farm.title, self.eggs = farm.eggs + 1, title, self.eggs - 1
+            return farm is not None
+
+        @method("land.reach")
+        def reach(self, ctx: Context, sign: Sign) -> list[bool]:
+            return [self.distance_to(sign) < inf, self.can_see(sign), self.follow(sign)]
+
+    @plugin.method("game.give")
+    def give(ctx: Context, me: Object, farm: Farm if has_state else Sign, to: Ref[Object] | None) -> None:
+        farm.owner = to
+
+    @plugin.method("game.clear")
+    def clear(ctx: Context, me: Object, name: str) -> None:
+        land.clear_instance("farm", name)
+
+    @plugin.method("me.delete")
+    def delete(ctx: Context, me: Object) -> None:
+        ctx.erase_user(me)
+
+    @plugin.method("me.export")
+    def export(ctx: Context, me: Object):
+        return ctx.export_user(me)
+
+    return plugin
+
+
+@pytest.fixture
+def world():
+    world = assembled_world([game()], 2)
+    yield world
+    world.check()
+
+
+class Player:
+    def __init__(self, world, name):
+        self.world, self.client = world, world.login(name)
+        self.view = self.client.world("land")
+        self.id, self.user = self.view.me["id"], world.fields(self.view)["user"]
+
+    def do(self, method, **fields):
+        reply = (self.view if method.startswith("land.") else self.client).call(method, **fields)
+        assert reply["status"] == 0, reply
+        self.world.advance(0.2)
+        return reply.get("result", reply)
+
+    def visit(self, name):
+        self.world.place(self.view, map="farm" if name else "town", instance=name)
+        self.world.advance(0.3)
+        return self
+
+    def settle(self, name):
+        self.do("land.claim", name=name)
+        self.visit(name).do("land.write", text="mine")
+        return self.visit("")
+
+
+def farm(world):
+    ((oid, fields),) = world.all("farm").items()
+    return {**fields, "id": oid}
+
+
+def is_gone(world):
+    kinds = "sign", "farm", "land-chunk", "cs.entity.instance", "cs.entity.ownership"
+    return not any(group.store.count(kind) for group in world._cluster.groups for kind in kinds)
+
+
+def test_entities_change_the_state_in_their_own_transaction_and_players_see_it(world):
+    ann, bob = Player(world, "ann").visit("acre"), Player(world, "bob")
+    assert ann.view.state == {"day": 7, "title": ""}
+    assert bob.do("land.collect") is False
+    for step in world.steps_of(lambda: ann.do("land.collect", title="Acre")):
+        assert (farm(world)["eggs"], farm(world)["starts"], world.fields(ann.id)["eggs"]) == (1, 1, -1), step
+    world.advance(1)
+    assert (ann.view.state, bob.view.state) == ({"day": 7, "title": "Acre"}, {"day": 7})
+    assert ann.visit("").view.state == {"day": 7}
+
+
+def test_the_state_is_out_of_reach_before_the_entity_has_arrived():
+    world = assembled_world([game()], 2)
+    reply = Player(world, "ann").view.call("land.collect", leaves_to="acre")
+    assert reply["error"] == "plugin_error"
+    assert "has yet to arrive" in str(world.incidents)
+
+
+def test_an_instance_is_kept_exactly_while_it_has_an_owner(world):
+    ann = Player(world, "ann").settle("acre")
+    world.restart(0)
+    world.advance(3 * KEPT_S)
+    assert len(world.all("sign")) == 1
+    assert Player(world, "bob").view.call("land.claim", name="acre")["code"] == "taken"
+    ann.do("game.give", farm=farm(world)["id"], to=None)
+    world.advance(KEPT_S + 2)
+    assert is_gone(world)
+
+
+def test_a_version_without_the_state_neither_expires_nor_spares_an_owned_instance(world):
+    ann = Player(world, "ann").settle("acre")
+    with pytest.warns(UserWarning, match="no longer declared"):
+        world.use([game(has_state=False)])
+    world.advance(3 * KEPT_S)
+    assert len(world.all("sign")) == 1
+    ann.do("me.delete")
+    assert is_gone(world)
+
+
+@pytest.mark.slow
+def test_an_erasure_deletes_the_instance_and_sends_visitors_to_the_start(world):
+    ann, bob = Player(world, "ann").settle("acre"), Player(world, "bob").visit("acre")
+    for step in world.steps_of(lambda: (ann.client.start("me.delete"), world.advance(3))):
+        assert is_gone(world), step
+        assert world.fields(bob.id)["map"] == "town", step
+
+
+def test_erasure_follows_a_transfer_whatever_the_name(world):
+    ann, bob = Player(world, "ann"), Player(world, "bob")
+    ann.settle(ann.id).do("game.give", farm=farm(world)["id"], to=bob.user)
+    ann.do("me.delete")
+    assert len(world.all("sign")) == 1
+    bob.do("me.delete")
+    assert is_gone(world)
+
+
+def test_an_owner_who_is_no_user_is_refused_afterwards():
+    world = assembled_world([game()], 2)
+    ann = Player(world, "ann").settle("acre")
+    ann.do("game.give", farm=farm(world)["id"], to=ann.id)
+    world.advance(3 * KEPT_S)
+    assert (farm(world)["owner"], len(world.all("sign"))) == (ann.user, 1)
+    assert "keeps its former owner" in str(world.incidents)
+    ann.do("me.delete")
+    assert is_gone(world)
+
+
+def test_deleting_the_state_resets_it_but_keeps_the_owner(world):
+    ann = Player(world, "ann").settle("acre")
+    ann.visit("acre").do("land.collect")
+    ann.visit("")
+    oid = Ref(farm(world)["id"]).oid
+    world._cluster.write(oid, lambda dispatcher: dispatcher.admin_delete(oid))
+    world.advance(3 * KEPT_S)
+    assert (farm(world)["owner"], farm(world)["eggs"], len(world.all("sign"))) == (ann.user, 0, 1)
+
+
+def test_clearing_removes_the_state_and_the_owner(world):
+    Player(world, "ann").settle("acre").do("game.clear", name="acre")
+    assert is_gone(world)
+
+
+def test_an_export_has_the_instances_of_their_owner_only(world):
+    ann, bob = Player(world, "ann").settle("acre"), Player(world, "bob").visit("acre")
+    exported = ann.do("me.export")["data"]["game.land.export_avatar"]["farm/acre"]
+    assert exported["fields"] == {"owner": ann.user, "title": "", "eggs": 0, "starts": 1}
+    assert [(each["kind"], each["fields"]["text"]) for each in exported["entities"]] == [("sign", "mine")]
+    assert (exported["tiles"], exported["is_complete"]) == ([["ground", 2, 2, 9]], True)
+    assert list(bob.do("me.export")["data"]["game.land.export_avatar"]) == ["farmer"]
+
+
+@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
+def test_an_instance_named_by_a_reference_and_a_seed_is_erased_even_from_before_an_upgrade(level):
+    world = assembled_world([game(has_state=False, kept_s=inf)], 2)
+    world._cluster.set_level(level)
+    ann = Player(world, "ann")
+    ann.visit(f"{ann.id}#7").do("land.write", text="mine")
+    world._cluster.set_level(FeatureLevel.RETRIES)
+    ann.do("me.delete")
+    assert is_gone(world)
+
+
+def test_names_are_checked_and_normalized(world):
+    ann = Player(world, "ann")
+    assert ann.view.call("land.claim", name="x" * 65)["error"] == "bad_argument"
+    ann.visit("caf\u00e9").do("land.claim", name="cafe\u0301")
+    assert farm(world)["owner"] == ann.user
+
+
+@pytest.mark.parametrize(("map_name", "instance"), [("farm", "other"), ("farm", ""), ("town", "acre")])
+def test_nothing_in_another_place_is_near(world, map_name, instance):
+    ann = Player(world, "ann").visit("acre")
+    sign = world.spawn("sign", at=(2, 2), map=map_name, instance=instance)
+    assert ann.do("land.reach", sign=sign) == [False] * 3
+    assert (
+        ann.do("land.reach", sign=world.spawn("sign", at=(2, 2), map="farm", instance="acre")) == [True] * 3
+    )
+
+
+def ground(world, instance, at=35):
+    return world.tile("ground", at, at, map="farm", instance=instance)
+
+
+def test_a_new_generator_changes_only_instances_that_do_not_last(world):
+    ann = Player(world, "ann")
+    ann.do("land.claim", name="owned")
+    ann.visit("dungeon")
+    world.use([game(ground=2)])
+    assert [ground(world, name) for name in ("owned", "dungeon", "new")] == [1, 2, 2]
+
+
+def test_an_instance_that_a_reload_makes_lasting_is_stored():
+    world = assembled_world([game(has_state=False)], 2)
+    world.spawn("sign", at=(1, 1), map="farm", instance="old")
+    world.use([game(has_state=False, kept_s=inf)])
+    world.advance(2)
+    world.use([game(has_state=False, kept_s=inf, ground=2)])
+    assert ground(world, "old") == 1
+
+
+def test_a_large_instance_keeps_the_chunks_that_players_have_seen():
+    world = assembled_world([game(size=320)], 2)
+    ann = Player(world, "ann")
+    ann.do("land.claim", name="acre")
+    ann.visit("acre")
+    world.use([game(size=320, ground=2)])
+    assert (ground(world, "acre", 3), ground(world, "acre", 291)) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        (
+            "@land.instance('house')\nclass House(Instance): pass",
+            "has no map 'house'; pass one of town, farm",
+        ),
+        ("@plugin.kind('farm')\nclass Farm(Instance): pass", "declare an Instance with @world.instance"),
+        ("@land.instance('farm')\nclass Farm(Object): pass", r"write class Farm\(Instance\)"),
+        ("@land.instance('farm')\nclass Farm(Instance): owner: str = ''", "inherits the field `owner`"),
+        ("@land.instance('farm')\nclass Farm(Instance): level: int", "'level' needs a default"),
+        (
+            "@land.instance('farm')\nclass Farm(Instance): day: int = shared(0)",
+            "also has a shared field 'day'",
+        ),
+        (
+            "@land.instance('farm')\nclass A(Instance): pass\n"
+            "@land.instance('barn', map='farm')\nclass B(Instance): pass",
+            "the map farm already has A",
+        ),
+    ],
+)
+def test_mistakes_are_refused_at_load(tmp_path, source, message):
+    (tmp_path / "plugin.toml").write_text(
+        'name = "game"\nversion = "1.0"\nlanguage = "python"\nentry = "main.py"\n'
+    )
+    (tmp_path / "main.py").write_text(
+        "from connserver import *\nfrom connserver.world import *\nplugin = Plugin('game', '1.0')\n"
+        "@plugin.kind('sky')\nclass Sky(WorldState): day: int = shared(0)\n"
+        "land = World(plugin, 'land', dict.fromkeys(['town', 'farm'], TileMap.empty(8, 8)), state=Sky)\n"
+        f"@land.avatar('farmer')\nclass Farmer(Avatar): pass\n{source}\n"
+    )
+    with pytest.raises(PluginLoadError, match=message):
+        TestWorld([tmp_path])
