@@ -139,9 +139,10 @@ class WorldTicks:
             return 0.0
         if zones.terrains.loaded and (zones.terrains.changes or zones.terrains.blockers.unsent):
             return 0.0
+        due_at = min(self._sweep_at, zones.terrains.keeper.due_at)
         if not zones.awake:
-            return 0.0 if self._messages.queue else self._sweep_at
-        return min(self._sweep_at, self._early_ghosts_at, self._next_tick())
+            return 0.0 if self._messages.queue else due_at
+        return min(due_at, self._early_ghosts_at, self._next_tick())
 
     def _next_tick(self) -> float:
         return min((self._due.get(name, 0.0) for name in self._dispatcher.plugins.worlds), default=inf)

@@ -72,6 +72,11 @@ class Generation:
         self._incidents: dict[tuple[str, type[BaseException]], str] = {}
         """By map and type of exception, so that a faulty function is reported once and not for each chunk."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the thread has jobs or results, or is about to get some."""
+        return self.thread.is_busy or bool(self._wanted and not self._is_assigned)
+
     def tiles(self, terrain: Terrain, key: ChunkKey, *, wait: bool) -> ChunkTiles | None:
         """Return a chunk, or None until it is ready. With `wait`, generate it now or raise ClientError."""
         job = _Job(terrain.world, terrain.place, key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import islice, product
-from math import ceil
+from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -14,7 +14,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
 from connserver.world import World
-from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey
+from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, ChunkKey
 from connserver.world.places import split_place
 from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks.blocked import ChunkName
@@ -35,6 +35,10 @@ MAX_WHOLE_CHUNKS: Final = 64
 BATCH: Final = 4
 """How many instances are worked on at a time, which bounds the generator's queue after an upgrade."""
 
+CHUNKS_PER_STEP: Final = 4
+STEP_S: Final = 0.02
+"""Packing a chunk takes about a millisecond, so a worker stores only a few between its requests."""
+
 TURN_S: Final = 10.0
 """After this time in the batch, an instance whose generator fails makes room for others."""
 
@@ -52,8 +56,15 @@ class ChunkKeeper:
         self.tasks: OrderedDict[str, _Task] = OrderedDict()
         self.has_news = False
         """Whether an instance has been created since `store_ready`."""
+        self.due_at = inf
+        """When `store_ready` can make progress, in Unix time. Otherwise once a second is enough."""
         self._core = core
         self._terrains = terrains
+
+    def clear(self) -> None:
+        """Forget the work for former plugins."""
+        self.tasks.clear()
+        self.due_at = inf
 
     def _lasting_world(self, stored: StoredInstance | None) -> WorldKind | None:
         """Return an instance's world if its map is generated, and it outlasts a session."""
@@ -74,6 +85,7 @@ class ChunkKeeper:
             self.tasks[stored.zone] = _Task(set(product(range(columns), range(rows))), is_whole=True)
             self.tasks.move_to_end(stored.zone, last=not is_urgent)
             self.has_news |= is_urgent
+            self.due_at = 0.0
         elif (terrain := self._terrains.loaded.get((world.name, place))) is not None:
             for key in terrain.loaded:
                 self.note_generated(terrain, key)
@@ -88,14 +100,18 @@ class ChunkKeeper:
 
     def store_ready(self) -> None:
         """Store the chunks that have been generated, and ask for more."""
-        self.has_news, now = False, self._core.turn.world_time
+        self.has_news, now, generation = False, self._core.turn.world_time, self._terrains.generation
+        allowance = budget = CHUNKS_PER_STEP if generation.uses_thread else BATCH * MAX_WHOLE_CHUNKS
         for zone, task in list(islice(self.tasks.items(), BATCH)):
             stored = self._read(zone)
             if stored is None or (world := self._lasting_world(stored)) is None:
                 del self.tasks[zone]
                 continue
             terrain = self._terrains.get(world, place_of(zone))
-            task.keys = {key for key in sorted(task.keys) if not self._store(terrain, key)}
+            for key in sorted(task.keys):
+                if budget and self._store(terrain, key):
+                    task.keys.remove(key)
+                    budget -= 1
             task.began_at = task.began_at or now
             if not task.keys:
                 del self.tasks[zone]
@@ -104,6 +120,8 @@ class ChunkKeeper:
             elif now - task.began_at > TURN_S:
                 task.began_at = 0.0
                 self.tasks.move_to_end(zone)
+        is_advancing = self.tasks and (budget < allowance or generation.is_busy)
+        self.due_at = self._core.turn.now + STEP_S if is_advancing else inf
 
     def _read(self, zone: str) -> StoredInstance | None:
         return self._core.objects.get(instance_id(zone), StoredInstance)
@@ -116,13 +134,12 @@ class ChunkKeeper:
             return True
         if oid in dispatcher.store.lent or terrain.chunk_at(key) is None:
             return False
-        ground = terrain.loaded[key].base.pack_as_ground(terrain.layers, terrain.ids)
         if dispatcher.memory is not None:
-            demand = Demand(written=len(ground), growth=len(ground), records=1)
             try:
-                dispatcher.memory.check(demand, dispatcher.store.size)
+                dispatcher.memory.check(Demand(CHUNK_AREA, CHUNK_AREA, 1), dispatcher.store.size)
             except MemoryLimitReached:
                 return False
+        ground = terrain.loaded[key].base.pack_as_ground(terrain.layers, terrain.ids)
         name = ChunkName(terrain.world.name, terrain.place, *key)
         image = Image(oid, chunk_kind(name.world), 1, pack(name.fields | asdict(data) | {"ground": ground}))
         dispatcher.store.put(image)

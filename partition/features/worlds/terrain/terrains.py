@@ -61,7 +61,7 @@ class Terrains:
         self._chunks.clear()
         self.changes.clear()
         self.late.clear()
-        self.keeper.tasks.clear()
+        self.keeper.clear()
         self.blockers.clear()
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
         worlds = self._dispatcher.plugins.worlds.values()

@@ -6,8 +6,8 @@ from connserver import Plugin
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
-FIRST, GARDEN, FOREST, MARKET, RANGE, MOOR, INN, OFFICE = python_blocks("worlds.md")
-CAMP, FORT = python_blocks("building.md")[:2]
+FIRST, GARDEN, FOREST, MARKET, RANGE, MOOR, INN, VILLAGE, OFFICE = python_blocks("worlds.md")
+CAMP, FORT, ACRE = python_blocks("building.md")[:3]
 PREAMBLE = FIRST.partition("tiles =")[0]
 
 
@@ -30,9 +30,9 @@ def test_a_flower_costs_a_seed_and_blooms() -> None:
     world = start(GARDEN)
     ann = world.login("ann").world("garden")
     assert [ann.call("garden.plant").get("code") for _ in range(2)] == [None, "no_seeds"]
-    world.advance(61)
-    assert [flower["color"] for flower in ann.entities("flower")] == ["red"]
-    assert [event.name for event in ann.events()] == ["bloomed"]
+    for expected in ("impossible", None):
+        world.advance(31)
+        assert ann.call("garden.pick", flower=ann.entities("flower")[0]["id"]).get("code") == expected
 
 
 def test_the_wolf_bites_once_a_second() -> None:
@@ -110,3 +110,30 @@ def test_a_door_blocks_until_it_is_opened() -> None:
     ann.call("fort.toggle", door=ann.entities("door")[0]["id"])
     world.advance(0.3)
     assert ann.map.is_free(33, 32)
+
+
+def test_a_house_is_private_and_lasts() -> None:
+    world = start(VILLAGE)
+    ann, bob = (world.login(name).world("village") for name in ("ann", "bob"))
+    assert [view.call("village.enter", house=ann.me["home"]).get("code") for view in (ann, bob)] == [
+        None,
+        "private",
+    ]
+    assert [view.call("village.decorate", wallpaper="roses").get("code") for view in (ann, bob)] == [
+        None,
+        "not_yours",
+    ]
+    world.advance(0.3)
+    assert ann.state == {"wallpaper": "roses"}
+
+
+def test_a_barn_and_a_crop_need_empty_tiles() -> None:
+    world = TestWorld([run(CAMP.partition("GRASS,")[0] + ACRE)["plugin"]])
+    ann = world.login("ann").world("acre")
+    steps = [("sow", 35, 33), ("build", 33, 32), ("build", 33, 30), ("sow", 34, 31)]
+    assert [ann.call(f"acre.{step}", x=x, y=y).get("code") for step, x, y in steps] == [
+        None,
+        "taken",
+        None,
+        "taken",
+    ]

@@ -369,3 +369,14 @@ def test_a_generator_that_never_returns_does_not_hold_up_the_load(monkeypatch):
     monkeypatch.setattr(generator_checks, "TIME_LIMIT_S", 0.05)
     TestWorld([game_of(make).plugin])
     assert ended.wait(30)
+
+
+def test_the_thread_generates_a_lasting_instance_that_no_player_visits(gate):
+    world = TestWorld([game_of(gated(gate, meadow()), instance_kept_s=inf).plugin], 1)
+    terrains_of(world).generation.uses_thread = True
+    world.spawn("bush", at=(30, 10), map="main", instance="home")
+    gate.set()
+    for _ in range(2):
+        finish(world)
+    assert sum(bool(chunk["ground"]) for chunk in world.all("realm-chunk").values()) == 10
+    assert not terrains_of(world).keeper.tasks

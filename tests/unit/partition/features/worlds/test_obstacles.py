@@ -88,8 +88,8 @@ def test_a_wall_that_was_built_during_a_handover_counts():
     assert 39 < yard.position(wolf)[0] < 40 and not yard.arrivals(wolf)
 
 
-@pytest.mark.parametrize(("goal", "column"), [(35.5, 35), (36.5, 32)])
-def test_a_wall_whose_message_is_held_up_counts_only_for_a_route_that_leaves_the_zone(goal, column):
+@pytest.mark.parametrize("goal", [35.5, 36.5])
+def test_a_wall_whose_message_is_held_up_counts_whether_or_not_the_route_leaves_the_zone(goal):
     yard = Yard()
     wolf = yard.walker((30.5, 5.5), (goal, 5.5))
     yard.client = yard.client_in(1)
@@ -97,7 +97,7 @@ def test_a_wall_whose_message_is_held_up_counts_only_for_a_route_that_leaves_the
         yard.build(*wall(33))
         yard.advance(2)
     yard.advance(1.2)
-    assert floor(yard.position(wolf)[0]) == column
+    assert floor(yard.position(wolf)[0]) == 32
 
 
 def test_nobody_arrives_behind_a_wall_that_a_new_primary_has_not_heard_of():
