@@ -50,8 +50,8 @@ def game(size=(4, 3)):
     @land.avatar("farmer")
     class Farmer(Scripted, Avatar):
         @method("land.sow")
-        def sow(self, ctx: Context, x: int, y: int) -> None:
-            if self.tiles.entity_at(x, y):
+        def sow(self, ctx: Context, x: int, y: int, neighbor: int) -> None:
+            if self.tiles.entity_at(neighbor, y):
                 raise Refused("taken")
             assert self.spawn(Crop, at=(x, y)).ref == self.tiles.entity_at(x, y, Crop)
 
@@ -124,10 +124,14 @@ def test_passable_entities_are_found_by_class_and_block_nothing(world):
 
 @pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(4))
-def test_one_of_two_players_in_different_groups_gets_the_tile(seed):
+@pytest.mark.parametrize("columns", [(31, 32), (31, 31)])
+def test_one_of_two_players_in_different_groups_finds_the_tile_empty(seed, columns):
     world = assembled_world([game()], 2, seed=seed, delay_s=0.05)
     views = join(world, (26.5, 2.5)), join(world, (38.5, 2.5), "bob")
-    replies = world.together(*(lambda view=view: view.call("land.sow", x=31, y=2) for view in views))
+    replies = world.together(
+        lambda: views[0].call("land.sow", x=columns[0], y=2, neighbor=columns[1]),
+        lambda: views[1].call("land.sow", x=columns[1], y=2, neighbor=columns[0]),
+    )
     assert sorted(reply.get("code", "") for reply in replies) == ["", "taken"]
     assert len(world.all("crop")) == 1
 

@@ -378,5 +378,5 @@ def test_the_thread_generates_a_lasting_instance_that_no_player_visits(gate):
     gate.set()
     for _ in range(2):
         finish(world)
-    assert sum(bool(chunk["ground"]) for chunk in world.all("realm-chunk").values()) == 10
+    assert sum(bool(chunk["ground"]) for chunk in world.all("quarry-chunk").values()) == 10
     assert not terrains_of(world).keeper.tasks

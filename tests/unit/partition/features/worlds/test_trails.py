@@ -94,10 +94,14 @@ def test_the_next_zone_checks_the_trail_of_an_avatar_that_has_gone_further():
 
 def test_a_wall_built_behind_an_avatar_does_not_call_it_back_from_the_next_zone():
     scene = Scene()
-    scene.view.walk_to(34.5, 5.5)
-    scene.yard.advance(0.5)
-    scene.close()
-    scene.walk(39.5, 5.5, 40.5, 5.5)
+    scene.yard.join((38.5, 1.5))  # so that the next group has the tiles on both sides
+    scene.walk(30.5, 5.5)
+    with scene.held():
+        scene.walk(34.5, 5.5)
+        scene.world.set_tile("ground", 31, 5, ord("#"))
+        scene.yard.advance(0.3)
+        scene.walk(39.5, 5.5)
+    scene.walk(40.5, 5.5)
     assert scene.x == 40.5
 
 
