@@ -7,6 +7,7 @@ from connserver.world.avatar import Avatar, Heading
 from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
+from connserver.world.instance import Instance
 from connserver.world.maps import MapObject, Marker, NewChunk, TileMap
 from connserver.world.projectile import Projectile
 from connserver.world.state import WorldState
@@ -17,6 +18,7 @@ __all__ = [
     "CheckedEntity",
     "Entity",
     "Heading",
+    "Instance",
     "MapObject",
     "Marker",
     "NewChunk",
