@@ -1139,14 +1139,15 @@ export class Room extends Shares {
 
 /** A polyline that is walked at constant speed. The arithmetic is the server's, in the same order. */
 class Route {
-  #legs = [];
+  #legs = []; #profile;
 
-  /** `numbers`: the route as it is sent, [start, speed, x0, y0, x1, y1, …]. */
+  /** `numbers`: the route as it is sent, [start, speed, x0, y0, x1, y1, …], and with floors a list of elevations. */
   constructor(numbers) {
     this.numbers = numbers;
+    if (numbers.length % 2) this.#profile = numbers.at(-1);
     const speed = numbers[1] / 100;
     let end = this.start = numbers[0] / 1000, [x, y] = this.origin = [numbers[2] / 100, numbers[3] / 100];
-    for (let index = 4; speed && index < numbers.length; index += 2) {
+    for (let index = 4; speed && index + 1 < numbers.length; index += 2) {
       const dx = numbers[index] / 100 - x, dy = numbers[index + 1] / 100 - y;
       const duration = Math.sqrt(dx * dx + dy * dy) / speed;
       if (!duration) continue;
@@ -1164,6 +1165,16 @@ class Route {
     if (!leg) return this.origin;
     const remaining = max(0, leg.end - time);
     return [leg.x - leg.vx * remaining, leg.y - leg.vy * remaining];
+  }
+
+  /** The y in the scene, or undefined on a map without floors. */
+  elevation(time) {
+    const profile = this.#profile, walked = max(0, min(time, this.end) - this.start) * this.numbers[1];
+    if (!profile) return undefined;
+    let index = 1;
+    while (profile[index] <= walked) index += 2;
+    const before = profile[index - 2] ?? 0, from = profile[index - 1], to = profile[index + 1];  // none after the last
+    return (from + ((to - from) * (walked - before) / (profile[index] - before) || 0)) / 100;
   }
 
   /** The direction of the current or last leg, or undefined if there are no legs. */
@@ -1195,6 +1206,8 @@ class Trajectory {
     return [x + errorX * weight, y + errorY * weight];
   }
 
+  elevation(time) { return this.#segmentAt(time).route.elevation(time); }
+
   direction(time) {
     const { route, direction } = this.#segmentAt(time);
     return route.direction(time) ?? direction;
@@ -1211,6 +1224,44 @@ class Trajectory {
     const weight = isTeleport || Math.hypot(drawnX - x, drawnY - y) > MAX_BLEND_TILES ? 0 : 1;
     const segment = { route, from, errorX: (drawnX - x) * weight, errorY: (drawnY - y) * weight, direction: this.direction(from) };
     this.#segments = [...this.#segments.filter(other => other.from >= current.from && other.from < from), segment];
+  }
+}
+
+// Prediction on a map with floors above each other: docs/reference/netcode.md, "Floors".
+
+/** A flat view of the floors around an avatar. A tile gets its level when it is first asked for. */
+class Sheet {
+  #map; #levels = new Map(); #last;
+
+  /** Starts in the tile (`column`, `row`), at the ground that is nearest to `elevation`. */
+  constructor(map, column, row, elevation) {
+    this.#map = map;
+    this.#last = (elevation - map.origin[1]) * 100;
+    this.isFree(column, row);
+  }
+
+  #levelOf(column, row) { return this.#levels.get(`${column} ${row}`); }
+
+  isFree(column, row) {
+    if (this.#levelOf(column, row) === undefined) {
+      const map = this.#map, around = [[column + 1, row], [column, row + 1], [column - 1, row], [column, row - 1]]
+        .map(tile => [...tile, this.#levelOf(...tile)]).filter(tile => tile[2]);
+      const [level, isFree] = map.ground(column, row, around[0]?.[2] ?? this.#last);
+      const isLinked = ([i, j, other]) => abs(level - other) <= 50 + 175 / map.resolution
+        && map.ground(i, j, level)[0] === other && map.ground(column, row, other)[0] === level;
+      this.#levels.set(`${column} ${row}`, isFree !== false && around.every(isLinked) ? this.#last = level : 0);
+    }
+    return !!this.#levelOf(column, row);
+  }
+
+  /** Returns a route over this sheet with its elevations, sampled a tile apart. */
+  lift(route, elevation) {
+    const { resolution: n, origin } = this.#map, speed = route.numbers[1] / 100, profile = [elevation * 100];
+    for (let step = 1; step - 1 < (route.end - route.start) * speed * n; step++) {
+      const level = this.#levelOf(...route.position(route.start + step / n / speed).map(value => Math.floor(value * n)));
+      if (level) profile.push(step * 100 / n, origin[1] * 100 + level);
+    }
+    return new Route([...route.numbers, profile]);
   }
 }
 
@@ -1467,13 +1518,16 @@ class AvatarInputs {
 
   /** The route that the server will have made of `route` after the pending inputs. */
   predict(route, speed, map) {
-    const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
+    const n = map.resolution;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
       const start = max(time, route.start), round = max(abs(args.dx), abs(args.dy)) > 1 ? nearestInTile : toHundredths;
       const [x, y] = route.position(start).map(value => round(value, n) / 100);
+      const elevation = route.elevation(start), sheet = map.floors && new Sheet(map, Math.floor(x * n), Math.floor(y * n), elevation);
+      const isFree = (i, j) => sheet ? sheet.isFree(i, j) : map.isFree(i / n, j / n) !== false;
       const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
+      if (sheet) route = sheet.lift(route, elevation);
     }
     return route;
   }
@@ -1502,7 +1556,10 @@ function applyPatch(map, chunks, [x, y, size, solid, layers]) {
   if (size === CHUNK_TILES) chunks.set(key, { cx, cy, ...decodeChunk(solid, layers) });
   else if (!chunk) return undefined;
   else {
-    chunk.solid[row] = chunk.solid[row] & ~(1 << column) | solid[0] << column;
+    solid.forEach((bit, floor) => {
+      const at = floor * CHUNK_TILES + row;
+      chunk.solid[at] = chunk.solid[at] & ~(1 << column) | bit << column;
+    });
     layers.forEach(([id], layer) => { chunk.layers[layer][row * CHUNK_TILES + column] = id; });
   }
   return { x, y, size };
@@ -1513,9 +1570,9 @@ class WorldMap {
   #chunks;
 
   constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false, scene }, chunks) {
-    const { resolution = 1, origin = [0, 0, 0] } = scene ?? {};
+    const { resolution = 1, origin = [0, 0, 0], floors = 0 } = scene ?? {};
     width /= resolution, height /= resolution;
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin });
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin, floors });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -1525,11 +1582,18 @@ class WorldMap {
   #chunkAt(x, y) { return this.#chunks.get(chunkKey(this, x >> 5, y >> 5)); }
 
   /** Whether a point is walkable, or undefined until its chunk has loaded. */
-  isFree(x, y) {
-    if (!this.#contains(x, y)) return false;
-    x *= this.resolution, y *= this.resolution;
-    const chunk = this.#chunkAt(x, y);
-    return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
+  isFree(x, y, elevation = -Infinity) {
+    return this.ground(x * this.resolution, y * this.resolution, (elevation - this.origin[1]) * 100)[1];
+  }
+
+  /** The level of a tile's ground that is nearest to the level `near`, and whether it is free. Until it has loaded, only `near`. */
+  ground(column, row, near) {
+    if (!this.#contains(column / this.resolution, row / this.resolution)) return [0, false];
+    const chunk = this.#chunkAt(column, row), levelOf = floor => chunk.layers[2 * floor]?.[(row & 31) * CHUNK_TILES + (column & 31)];
+    if (!chunk) return [near];
+    let floor = 0;
+    while (this.floors && levelOf(floor + 1) && 2 * near > levelOf(floor) + levelOf(floor + 1)) floor++;
+    return [levelOf(floor), !(chunk.solid[floor * CHUNK_TILES + (row & 31)] >>> (column & 31) & 1)];
   }
 
   /** The tile ID at a point, or undefined until its chunk has loaded. `layer`: a name or an index. */
@@ -1601,6 +1665,7 @@ class Entity {
 
   get x() { return this.#view.trajectory.position(this.#view.time())[0]; }
   get y() { return this.#view.trajectory.position(this.#view.time())[1]; }
+  get elevation() { return this.#view.trajectory.elevation(this.#view.time()); }
   get moving() { return this.#view.trajectory.isMoving(this.#view.time()); }
   get direction() { return this.#view.trajectory.direction(this.#view.time()); }
 }
@@ -1660,9 +1725,9 @@ export class World {
 
   steer(dx, dy) { if (this.#inputs.hold(dx, dy)) this.#update(); }
 
-  walkTo(x, y) {
+  walkTo(x, y, elevation) {
     this.#inputs.release();
-    return this.input(WALK, { x, y });
+    return this.input(WALK, this.map.floors && elevation !== undefined ? { x, y, elevation } : { x, y });
   }
 
   input(method, args = {}) {
@@ -2029,9 +2094,9 @@ export class Client extends Shares {
   async #joinWorld(world, chunks) {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
-      // A server of an earlier release does not know `chunks`.
-      const room = await this.join(name, { chunks })
-        .catch(error => error.error === "bad_argument" ? this.join(name) : Promise.reject(error));
+      // Servers of earlier releases refuse the newer arguments.
+      const retry = fields => error => error.error === "bad_argument" ? this.join(name, fields) : Promise.reject(error);
+      const room = await this.join(name, { chunks, floors: true }).catch(retry({ chunks })).catch(retry());
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
         if (!wasMember) await room.leave();

@@ -7,6 +7,10 @@ floor, it stays valid when the level is edited.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
+
+MAX_ELEVATION: Final = 1e6
+"""More than any map has, above or below 0."""
 
 
 class ElevatedPoint(tuple[float, float]):

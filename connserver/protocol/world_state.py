@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from connserver.protocol.model import Message
-from connserver.protocol.routes import PRECISION, Route
+from connserver.protocol.routes import PRECISION, Route, new_route
 from connserver.protocol.world_tiles import Chunk, ChunkKey, apply_patch, is_in_window
 
 
@@ -35,7 +35,7 @@ class SeenEntity:
     def route(self) -> Route:
         """The same object for as long as the route does not change."""
         if self._route is None:
-            self._route = Route(self._row[1], b"")
+            self._route = new_route(self._row[1])
         return self._route
 
     @property

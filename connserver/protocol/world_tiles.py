@@ -19,7 +19,7 @@ ChunkKey = tuple[str, int, int]
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """`solid` has a bit mask for each row, and `layers` the tile IDs of each layer, row by row."""
+    """`solid` has a bit mask for each row of each floor, and `layers` the IDs of each layer, row by row."""
 
     solid: list[int]
     layers: list[array[int]]
@@ -44,7 +44,8 @@ def apply_patch(chunks: dict[ChunkKey, Chunk], patch: list[Any]) -> bool:
     elif (chunk := chunks.get(("", cx, cy))) is None:
         return False
     else:
-        chunk.solid[row] = chunk.solid[row] & ~(1 << column) | solid[0] << column
+        for at, bit in zip(range(row, len(chunk.solid), CHUNK_TILES), solid, strict=False):
+            chunk.solid[at] = chunk.solid[at] & ~(1 << column) | bit << column
         for ids, runs in zip(chunk.layers, layers, strict=True):
             ids[row * CHUNK_TILES + column] = runs[0]
     return True

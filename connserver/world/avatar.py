@@ -21,10 +21,11 @@ from connserver.plugin.context import Context, Target
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import method
 from connserver.protocol.annotations import Bounds
+from connserver.protocol.elevations import MAX_ELEVATION, elevated
 from connserver.protocol.headings import is_heading, nearest_of_eight
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
-from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
+from connserver.protocol.routes import PRECISION, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
 from connserver.world.intents import DETOUR, HOLD, LAND
@@ -32,7 +33,8 @@ from connserver.world.maps import TileMap
 from connserver.world.places import Position, out_of_wall
 
 STEER: Final = "avatar.steer"
-MOVES: Final = (STEER, "avatar.walk")
+CLICK: Final = "avatar.walk"
+MOVES: Final = (STEER, CLICK)
 
 STEER_S: Final = 2.0
 """How long one `avatar.steer` keeps an avatar walking. Clients repeat it while a key is held."""
@@ -109,24 +111,27 @@ class Avatar(Entity):
         `ref` are cleared without this handler.
         """
 
-    @method("avatar.walk", fast=True, rate_hz=20)
-    def walk(self, ctx: Context, x: float, y: float) -> None:
-        """Walk to the point that the player has clicked."""
+    @method(CLICK, fast=True, rate_hz=20)
+    def walk(self, ctx: Context, x: float, y: float, elevation: float | None = None) -> None:
+        """Walk to the point that the player has clicked. On a map with floors, `elevation` chooses one."""
         if ctx.render_time < self.teleported_at <= ctx.now + MAX_LAG_S:  # or the clock was set back
             return  # the player clicked on the place that the avatar has left
         handler = running.get()
         handler.world_time = handler.present  # clients do not predict clicks
         if self.cs_input_lag_s:
             self.cs_input_lag_s = 0.0
-        tiles = self.tiles
+        tiles, point = self.tiles, (x, y)
+        if elevation is not None:
+            point = elevated(x, y, min(max(elevation, -MAX_ELEVATION), MAX_ELEVATION))
+            tiles = tiles.floor_at(point)
         if tiles.is_free(x, y):
-            self.walk_to(x, y)
-        elif self._cs_is_obstacle((x, y)) and self._walk_beside((x, y)):
+            self._cs_walk_to(point)
+        elif self._cs_is_obstacle(point) and self._walk_beside(point):
             return
         elif (
             0 <= x < tiles.width and 0 <= y < tiles.height and (goal := tiles.nearest_free(x, y, CLICK_RANGE))
         ):
-            self.walk_to(*goal)
+            self._cs_walk_to(goal)
 
     @method(STEER, fast=True, rate_hz=40)
     def steer(self, ctx: Context, dx: Heading, dy: Heading) -> None:
@@ -142,10 +147,12 @@ class Avatar(Entity):
         self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
         tiles, speed = self.tiles, self._checked_speed(None)
+        if self._cs_has_floors:  # on stairs, the floor can differ from that at the handler's time
+            tiles = tiles.floor_at(read_route(self.route).position(round(time, 3)))
         start, x, y = self._departure(tiles, round(time, 3), to_nearest=has_heading)
         if self._has_intent and self.cs_intent != LAND:
             self._cs_set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
-        self.route = pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
+        self.route = tiles._pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Like `Entity.teleport`. Clicks that the player made before seeing it are ignored."""
@@ -166,9 +173,9 @@ class Avatar(Entity):
         has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
         continues = time < route.end or self.cs_intent.startswith(DETOUR)
         if continues and has_former_speed and 0 <= self.speed < former_speed:
-            start, x, y = self._departure(self.tiles, time)
+            start, x, y = self._departure(tiles := self.tiles, time)
             rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
-            self.route = pack_route(start, self.speed, [x, y, *rest])
+            self.route = tiles._pack_route(start, self.speed, [x, y, *rest])
             if self._has_intent and not read_route(self.route).speed:
                 self.cs_intent = ""
 

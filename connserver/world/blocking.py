@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import floor
 from typing import Final, TypeAlias
 
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.world.maps.grid import WALL_DISTANCE
 from connserver.world.places import Point
 
@@ -27,7 +28,8 @@ def nearest_square(position: Point, size: Size | None, other: Point) -> Point:
     if size is None:
         return position
     (left, top), (x, y) = center_of(position), center_of(other)
-    return min(max(x, left), left + size[0] - 1), min(max(y, top), top + size[1] - 1)
+    x, y = min(max(x, left), left + size[0] - 1), min(max(y, top), top + size[1] - 1)
+    return elevated(x, y, elevation_of(position))
 
 
 def nearest_squares(

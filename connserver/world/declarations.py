@@ -95,6 +95,11 @@ class WorldDeclaration:
         return self.tile_ids.get(self.renamed_maps.current(place.partition("/")[0]), SAME_IDS)
 
     @property
+    def maps_with_floors(self) -> list[str]:
+        """The 3D maps on which players can be above each other."""
+        return [name for name, tiles in self.maps.items() if tiles.contents.floors]
+
+    @property
     def cell_size(self) -> float:
         """The side of a cell of the interest grid, in tiles."""
         return self.sight / VIEW_CELLS + CELL_HYSTERESIS

@@ -9,14 +9,23 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, TypeVar
 from connserver.plugin.checked_calls import checked_call
 from connserver.plugin.context import Callback, Context, Target
 from connserver.plugin.unfinished import finished
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
-from connserver.protocol.routes import PRECISION, pack_route, read_route
+from connserver.protocol.routes import PRECISION, read_route
 from connserver.world.blocking import ONE_SQUARE, center_of, edge_toward, nearest_squares, sides_of
 from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
+from connserver.world.floors import (
+    SPAWN_ELEVATION,
+    aim_at,
+    distance_in_space,
+    floors_of,
+    on_floor_of,
+    stroll_goal,
+)
 from connserver.world.intents import DETOUR, INTENT, LAND, PURPOSE, WALK
 from connserver.world.maps import MapObject, TileMap
 from connserver.world.newer_members import prefer_game_members
@@ -83,6 +92,7 @@ class Entity(Object):
     _has_intent: ClassVar[bool] = False
     _has_on_arrive: ClassVar[bool] = False
     _takes_purpose: ClassVar[bool] = False
+    _cs_has_floors: ClassVar[bool] = False
 
     # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
     entity_id: Ref[Object]
@@ -97,6 +107,7 @@ class Entity(Object):
     cs_areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
     cs_intent = ""  # a transient field only if `_has_intent`
     cs_purpose = ""  # a transient field only if `_takes_purpose`
+    cs_spawn_elevation = cast(float | None, None)  # a stored field only if `_cs_has_floors`
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
@@ -164,6 +175,11 @@ class Entity(Object):
         return read_route(self.route).position(running.get().world_time)[1]
 
     @property
+    def elevation(self) -> float:
+        """The y in the scene of the ground on which it stands, on a [3D map](../3d.md). Otherwise 0."""
+        return self.tiles.to_scene(*self.position)[1]
+
+    @property
     def is_moving(self) -> bool:
         """Whether the entity has not yet reached the end of its route."""
         return running.get().world_time < read_route(self.route).end
@@ -171,7 +187,7 @@ class Entity(Object):
     @property
     def spawn_position(self) -> Point:
         """The `(x, y)` at which the entity was spawned."""
-        return self.spawn_x, self.spawn_y
+        return elevated(self.spawn_x, self.spawn_y, self.cs_spawn_elevation)
 
     @property
     def map(self) -> str:
@@ -185,8 +201,10 @@ class Entity(Object):
 
     @property
     def tiles(self) -> TileMap:
-        """The entity's map, with the changed tiles of its instance."""
+        """The entity's map, with the changed tiles of its instance. Queries refer to the entity's floor."""
         world = self.DECLARATION.world
+        if self._cs_has_floors:
+            return world.tiles(self.place).floor_at(self.position)
         if world.editable:
             return running.get().terrain(world.name, self.place)
         return world.maps.get(self.place) or world.map_of(self.place)
@@ -195,9 +213,12 @@ class Entity(Object):
         """Return the straight distance to an entity or to a point `(x, y)`.
 
         It is infinite for an entity on another map or in another instance. An entity with a `size` counts
-        from the middle of its nearest tile.
+        from the middle of its nearest tile. On a map with floors, it is measured in space, and is infinite
+        for an entity on another floor that is not visible.
         """
         line = self._cs_line_to(other)
+        if self._cs_has_floors and line is not None:
+            return distance_in_space(self, *line)
         return inf if line is None else dist(*line)
 
     def can_see(self, other: Position) -> bool:
@@ -208,6 +229,8 @@ class Entity(Object):
         """
         if (line := self._cs_line_to(other)) is None:
             return False
+        if self._cs_has_floors and (tiles := floors_of(self.tiles)) and not tiles.leads_to(*line):
+            return tiles.is_visible(*line)
         (x, y), (other_x, other_y) = line
         if self.tiles.line_of_sight(x, y, other_x, other_y):
             return True
@@ -249,6 +272,9 @@ class Entity(Object):
         other = None if target is None else running.get().entities.find(self, target)
         sight = self.DECLARATION.world.sight
         reach = sight if within is None else min(within, sight)
+        if within is None and self._cs_has_floors:  # whatever the player can see, so that a chase can go on
+            line = self._cs_line_to(other) if isinstance(other, kind) else None
+            return cast(E, other) if line is not None and dist(*line) <= reach else None
         return other if isinstance(other, kind) and self.distance_to(other) <= reach else None
 
     @checked_call
@@ -275,9 +301,11 @@ class Entity(Object):
     def spawn(self, kind: Callable[P, E], /, at: Position | None = None, *_: P.args, **fields: P.kwargs) -> E:
         """Create an entity on the same map, at this one's position or `at` another, and return it."""
         running.get().entities.require_own(self, "spawn others")
-        x, y = self.position if at is None else _point_of(at)
+        point = self.position if at is None else _point_of(at)
+        if self._cs_has_floors:
+            point = on_floor_of(self.position, point)
         # It starts in this zone, which hands it over at once if the position belongs to another.
-        return create_entity(cast("type[E]", kind), self.place, (x, y), fields, zone=self.zone)
+        return create_entity(cast("type[E]", kind), self.place, point, fields, zone=self.zone)
 
     def launch(
         self, kind: Callable[P, Projectile], /, toward: Position, *_: P.args, **fields: P.kwargs
@@ -299,18 +327,27 @@ class Entity(Object):
     # --- movement ---
 
     def walk_to(
-        self, x: float, y: float, *, speed: float | None = None, max_distance: float = 48, purpose: str = ""
+        self,
+        x: float | Position,
+        y: float | None = None,
+        *,
+        speed: float | None = None,
+        max_distance: float = 48,
+        purpose: str = "",
     ) -> bool:
-        """Start walking to a point, around obstacles.
+        """Start walking around obstacles: to `x` and `y`, or to a point or an entity on any floor.
 
         Returns False, and changes nothing, if there is no path. The search covers `max_distance` tiles in
         each direction, as in `TileMap.find_path`. `purpose` is passed to `Entity.on_arrive`.
         """
         tiles = self.tiles
         start, from_x, from_y = self._departure(tiles, running.get().world_time)
-        points = tiles.find_path(from_x, from_y, x, y, max_distance)
+        if y is None:
+            points = tiles.path_between((from_x, from_y), _goal_of(x), max_distance)
+        else:
+            points = tiles.find_path(from_x, from_y, x, y, max_distance)  # type: ignore[arg-type]
         if points is not None:
-            route = pack_route(start, self._checked_speed(speed), points)
+            route = tiles._pack_route(start, self._checked_speed(speed), points)
             if self._has_intent:
                 self._cs_set_intent(WALK if read_route(route).speed else "")
             if purpose:
@@ -334,8 +371,7 @@ class Entity(Object):
     def _cs_follow(self, target: Position, speed: float | None, distance: float) -> bool:
         if (line := self._cs_line_to(target)) is None:
             return False
-        x, y = goal = line[1]
-        route, time = read_route(self.route), running.get().world_time
+        goal, route, time = line[1], read_route(self.route), running.get().world_time
         if dist(*line) <= distance and self.can_see(target if self._has_intent else goal):
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
@@ -348,7 +384,11 @@ class Entity(Object):
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
-        return self.walk_to(x, y, speed=speed)
+        return self._cs_walk_to(goal, speed=speed)
+
+    def _cs_walk_to(self, goal: Point, **options: Any) -> bool:
+        """Call `walk_to`. An override from before there were floors takes only two numbers."""
+        return self.walk_to(goal, **options) if self._cs_has_floors else self.walk_to(*goal, **options)
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
         """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
@@ -358,15 +398,19 @@ class Entity(Object):
         uniform = handler.random.uniform
         for _ in range(WANDER_ATTEMPTS):
             x, y = self.spawn_x + uniform(-radius, radius), self.spawn_y + uniform(-radius, radius)
-            if self.tiles.is_free(x, y):
+            if self._cs_has_floors:
+                if goal := stroll_goal(self.tiles, self.spawn_position, x, y):
+                    self.walk_to(goal, speed=speed)
+                    return
+            elif self.tiles.is_free(x, y):
                 self.walk_to(x, y, speed=speed)
                 return
 
     def stop(self) -> None:
         """Stop at the current position."""
         if self.is_moving:
-            start, x, y = self._departure(self.tiles, running.get().world_time)
-            self.route = pack_route(start, 0, (x, y))
+            start, x, y = self._departure(tiles := self.tiles, running.get().world_time)
+            self.route = tiles._pack_route(start, 0, (x, y))
         elif self.cs_intent == WALK:
             return  # it has arrived
         if self.cs_intent and self.cs_intent != LAND:
@@ -384,19 +428,22 @@ class Entity(Object):
         place = checked_place(world, map or self.map, instance) if map or instance else self.place
         tiles = world.tiles(place)
         goal = to if to is None or isinstance(to, str) else _point_of(to)
+        if self._cs_has_floors:
+            tiles, goal = aim_at(self.tiles if place == self.place else tiles, goal)
         x, y = landing_point(tiles, goal, editable=world.editable)
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
             self._cs_set_intent(_landing_intent(tiles, x, y))
-        self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
+        self.place, self.route = place, tiles._pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
     def _cs_is_obstacle(self, target: Position) -> bool:
         """Whether a target is a blocking entity, or a solid tile of the same size in an editable world."""
         if isinstance(target, Entity):
             return target._cs_is_blocking()
-        (x, y), tiles = _point_of(target), self.tiles
+        x, y = point = _point_of(target)
+        tiles = self.tiles.floor_at(point)
         is_square = tiles.resolution == 1 and 0 <= x < tiles.width and 0 <= y < tiles.height
         return self.DECLARATION.world.editable and is_square and not tiles.is_free(x, y)
 
@@ -416,13 +463,17 @@ class Entity(Object):
         route = read_route(self.route)
         has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
         is_on_course = has_speed and any(route.destination in side for side in _sides_of(obstacle))
+        if is_on_course and self._cs_has_floors and (tiles := floors_of(self.tiles)):
+            is_on_course = tiles.leads_to(route.destination, _point_of(obstacle))
         return is_on_course or self._walk_beside(obstacle, speed)
 
     def _walk_beside(self, obstacle: Position, speed: float | None = None) -> bool:
-        tiles = self.tiles
+        tiles = self.tiles.floor_at(_point_of(obstacle))
         free = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
         nearest = sorted((min(side, key=self.distance_to) for side in free if side), key=self.distance_to)
-        return any(self.walk_to(*point, speed=speed) for point in nearest)
+        return any(
+            self._cs_walk_to(on_floor_of(_point_of(obstacle), point), speed=speed) for point in nearest
+        )
 
     def _cs_is_blocking(self) -> bool:
         blocks = self.DECLARATION.blocks
@@ -531,7 +582,7 @@ resolve_markers(Entity)
 
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
-    | {CLASS_SPEED, INTENT, PURPOSE, "user", "input_ack", "input_source", "teleported_at"}
+    | {CLASS_SPEED, INTENT, PURPOSE, SPAWN_ELEVATION, "user", "input_ack", "input_source", "teleported_at"}
     | {"cs_areas_due_at", "cs_input_lag_s", "cs_route_final_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
@@ -551,13 +602,17 @@ def create_entity(
         raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; omit it")
     handler = running.get()
     tiles = kind.DECLARATION.world.tiles(place)
+    if kind._cs_has_floors:
+        tiles, at = aim_at(tiles, at)
     if kind.DECLARATION.size:
         x, y = center_of(destination(tiles, at))
     else:
         x, y = landing_point(tiles, at, editable=kind.DECLARATION.world.editable)
         if kind._has_intent:
             server_fields[INTENT] = _landing_intent(tiles, x, y)
-    route = pack_route(handler.world_time, 0, (x, y))
+    route = tiles._pack_route(handler.world_time, 0, (x, y))
+    if kind._cs_has_floors:
+        server_fields[SPAWN_ELEVATION] = elevation_of(read_route(route).origin)
     located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}
     speed = speed_fields(kind, is_own="speed" in fields)
     return handler.entities.create(kind, {**fields, **speed, **located, **server_fields})
@@ -570,6 +625,12 @@ def _landing_intent(tiles: TileMap, x: float, y: float) -> str:
 def _sides_of(obstacle: Position) -> list[list[Point]]:
     size = obstacle.DECLARATION.size if isinstance(obstacle, Entity) else None
     return sides_of(center_of(_point_of(obstacle)), size or ONE_SQUARE)
+
+
+def _goal_of(goal: float | Position) -> Point:
+    if isinstance(goal, (int, float)):
+        raise TypeError("walk_to: pass both x and y, or one point or entity")
+    return _point_of(goal)
 
 
 def _point_of(position: Position) -> Point:

@@ -5,6 +5,7 @@ The world's other maps can be flat, so each function also takes points without a
 
 from __future__ import annotations
 
+from math import dist
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, cast
 
@@ -40,9 +41,15 @@ def nearest_in_space(entity: Entity, others: list[Entity], radius: float, limit:
     """Return those of an entity's neighbors that are still within `radius` with their elevations."""
     if not others or (tiles := floors_of(entity.tiles)) is None:
         return others[:limit]
-    position = entity.position
-    measured = sorted(((tiles.distance(position, each.position), each) for each in others), key=itemgetter(0))
+    lines = ((entity._cs_line_to(other), other) for other in others)
+    measured = sorted(((tiles.distance(*line), other) for line, other in lines if line), key=itemgetter(0))
     return [other for distance, other in measured[:limit] if distance <= radius]
+
+
+def distance_in_space(entity: Entity, start: Point, end: Point) -> float:
+    """See `Entity.distance_to`."""
+    tiles = floors_of(entity.tiles) if elevation_of(start) != elevation_of(end) else None
+    return dist(start, end) if tiles is None else tiles.distance(start, end)
 
 
 def stroll_goal(tiles: TileMap, home: Point, x: float, y: float) -> Point | None:

@@ -16,7 +16,8 @@ WALK: Final = "walk"
 """The route ends at the goal, and `on_arrive` has not run yet."""
 
 DETOUR: Final = "detour"
-"""`detour X Y REACH`: the route ends before a new wall, and a path to this goal has yet to be found."""
+"""`detour X Y REACH`: the route ends before a new wall, and a path to this goal has yet to be found.
+On a map with floors, the elevation of the goal follows."""
 
 HOLD: Final = "hold"
 """`hold DX DY UNTIL`: the player holds this direction of `avatar.steer`, until this world time."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from connserver.protocol.objects import NO_DEFAULT
 
-NEWER_MEMBERS: Final = frozenset({"launch", "on_arrive", "track"})
+NEWER_MEMBERS: Final = frozenset({"elevation", "launch", "on_arrive", "track"})
 """A game's own definition replaces these, so the server must not rely on them."""
 
 _UNEVALUATED: Final[dict[str, Any]] = {"format": 3} if sys.version_info >= (3, 14) else {}

@@ -10,19 +10,21 @@ from math import ceil, dist, isfinite
 from typing import Final, Protocol, TypeAlias
 from weakref import WeakKeyDictionary
 
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.names import composed
 from connserver.protocol.routes import PRECISION
 from connserver.world.context import running
 from connserver.world.declarations import START, WorldDeclaration, describe_bad_instance, is_instance_name
 from connserver.world.maps import CHUNK_TILES, MapObject, TileMap
+from connserver.world.maps.area_keys import AreaKeys
 
 Point: TypeAlias = tuple[float, float]
 
 LANDING_RANGE: Final = 32
 """How far from the middle of a map a free tile is looked for."""
 
-_destinations: Final = WeakKeyDictionary[TileMap, dict[str | None, list[MapObject]]]()
-"""Each map's objects by name, and its start objects under None."""
+_destinations: Final = WeakKeyDictionary[AreaKeys, dict[str | None, list[MapObject]]]()
+"""Each map's objects by name, and its start objects under None. All views of a map share its keys."""
 
 
 class Located(Protocol):
@@ -64,8 +66,8 @@ def destination(tiles: TileMap, to: Point | str | None) -> Point:
         objects = _objects_named(tiles, to)
         if to is not None and not objects:
             raise ValueError(f"the map has no object with the name {to!r:.80}")
-        x, y = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
-    return float(x), float(y)
+        to = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
+    return elevated(float(to[0]), float(to[1]), elevation_of(to))
 
 
 def landing_point(tiles: TileMap, to: Point | str | None, *, editable: bool = False) -> Point:
@@ -116,12 +118,12 @@ def start_objects(tiles: TileMap) -> list[MapObject]:
 
 
 def _objects_named(tiles: TileMap, name: str | None) -> list[MapObject]:
-    by_name = _destinations.get(tiles)
+    by_name = _destinations.get(tiles.area_keys)
     if by_name is None:
         by_name = {None: [shape for shape in tiles.objects if shape.type == START]}
         for shape in tiles.objects:
             by_name.setdefault(shape.name, []).append(shape)
-        _destinations[tiles] = by_name
+        _destinations[tiles.area_keys] = by_name
     return by_name.get(name, [])
 
 

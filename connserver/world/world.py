@@ -36,6 +36,7 @@ from connserver.world.declarations import (
 from connserver.world.entity import Entity, create_entity
 from connserver.world.instance import Instance
 from connserver.world.maps import CHUNK_TILES, TileMap
+from connserver.world.maps.chunks import MAX_EDITABLE_FLOORS
 from connserver.world.maps.tile_ids import SAME_IDS
 from connserver.world.places import Point, checked_place
 from connserver.world.projectile import MAX_FLIGHT_SPEED, MAX_HIT_RADIUS, MIN_FLIGHT_SPEED, Projectile
@@ -133,6 +134,8 @@ class World(Generic[S]):
         )
         _check_options(self._declared)
         self._kept_s = kept_s
+        if self._declared.maps_with_floors:
+            plugin.newest_features.append(f"world {name} has a map with floors")
         if state is not None:
             _state_ref(plugin, self._declared)
         if self._declared.editable:
@@ -389,6 +392,7 @@ class World(Generic[S]):
         cls._takes_purpose = cls._has_on_arrive and "purpose" in parameters_of(cls.on_arrive)
         if cls._takes_purpose:
             self._plugin.newest_features.append(f"{declared.name}.on_arrive has the parameter `purpose`")
+        cls._cs_has_floors = bool(self._declared.maps_with_floors)
         cls._has_intent = cls._has_on_arrive or self._declared.editable
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
         if issubclass(cls, Avatar):
@@ -486,6 +490,13 @@ def _check_options(world: WorldDeclaration) -> None:
         source.refuse(
             f"{label}: with sight={world.sight:g}, `zone_size` must be an integer of at least {min_size}"
         )
+    for name, tiles in world.maps.items():
+        if world.editable and (floors := tiles.contents.floors) and floors.count > MAX_EDITABLE_FLOORS:
+            source.refuse(
+                f"{label}: the map {name!r} has {floors.count} floors above each other, but an editable "
+                f"world takes {MAX_EDITABLE_FLOORS}; load the higher ones as another map, with "
+                "heights=(lowest, highest)"
+            )
     for name, seconds in world.instance_kept_s.items():
         if name not in world.maps:
             source.refuse(f"{label}: `instance_kept_s` names {name!r}, which is not one of its maps")

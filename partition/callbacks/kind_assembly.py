@@ -23,6 +23,7 @@ from connserver.plugin.source_lines import SourceLine, source_of_attribute
 from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
+from connserver.world.floors import SPAWN_ELEVATION
 from connserver.world.intents import INTENT, PURPOSE
 from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
@@ -177,6 +178,8 @@ def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dic
         except TypeError as error:
             declared.source.refuse(f"{label}: {error}")
         fields[name] = replace(field, transient=transient, shared=shared, sensitive=sensitive)
+    if issubclass(cls, Entity) and cls._cs_has_floors:
+        fields[SPAWN_ELEVATION] = Field(SPAWN_ELEVATION, field_type(float | None), None, transient=False)
     if issubclass(cls, Entity) and cls._has_intent:
         fields[INTENT] = Field(INTENT, field_type(str), "", transient=True)
         if cls._takes_purpose:

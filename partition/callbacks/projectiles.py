@@ -9,10 +9,12 @@ from typing import Any, cast
 import msgpack
 
 from connserver.limits import NEARBY_BYTES
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.references import Ref
-from connserver.protocol.routes import pack_route, read_route
+from connserver.protocol.routes import pack_position, pack_route, read_route
 from connserver.world import Entity, Projectile
+from connserver.world.floors import SPAWN_ELEVATION, floors_of
 from connserver.world.places import Point
 from partition.callbacks.context_objects import with_references
 from partition.callbacks.effects import Launch
@@ -42,6 +44,7 @@ def new_launch(
     dx, dy = toward[0] - x, toward[1] - y
     angle = atan2(dy, dx) if dx or dy else route.direction(time) or 0.0
     line = x, y, x + reach * cos(angle), y + reach * sin(angle)
+    speed, tiles = kind.flight.declared.speed, floors_of(launcher.tiles) if launcher._cs_has_floors else None
     shooter, spared = str(launcher.entity_id), ""
     if isinstance(launcher, Projectile):
         shooter, spared = launcher.cs_shooter, launcher.cs_spared
@@ -49,7 +52,9 @@ def new_launch(
         zone=launcher.zone,
         place=launcher.place,
         kind=kind.number,
-        course=pack_route(time, kind.flight.declared.speed, line),
+        course=pack_route(time, speed, line)
+        if tiles is None
+        else tiles.pack_course(time, speed, line, toward),
         values=b"".join(_pack_each(map(fields.__getitem__, kind.public))),
         fields=packed,
         shooter=shooter,
@@ -79,19 +84,34 @@ def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, A
 def pack_impact(launch: Launch, kind: str, key: str, point: Point) -> bytes:
     """Pack a projectile that has ended at a point."""
     origin = read_route(launch.course).origin
-    return _pack((kind, key, launch.place, origin, point, launch.shooter, launch.spared, launch.fields))
+    elevations = (elevation_of(origin), elevation_of(point)) if elevation_of(origin) is not None else ()
+    return _pack(
+        (
+            kind,
+            key,
+            launch.place,
+            [*origin],
+            [*point],
+            launch.shooter,
+            launch.spared,
+            launch.fields,
+            *elevations,
+        )
+    )
 
 
 def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projectile:
     """Return the projectile for a handler in a zone. It belongs to no transaction, so nothing stores it."""
-    name, key, place, (x, y), point, shooter, spared, packed = msgpack.unpackb(impact)
+    name, key, place, (x, y), point, shooter, spared, packed, *elevations = msgpack.unpackb(impact)
     kind, ref = kinds.by_name[name], Ref[Any](key)
     fields = {
         name: kind.fields[name].adapted(value)[0]
         for name, value in msgpack.unpackb(packed, strict_map_key=False).items()
         if name in kind.fields  # a reload may have removed it
     }
-    fields.update(entity_id=ref, zone=zone, place=place, route=pack_route(0, 0, point), spawn_x=x, spawn_y=y)
+    if elevations:
+        fields[SPAWN_ELEVATION], point = elevations[0], elevated(point[0], point[1], elevations[1])
+    fields.update(entity_id=ref, zone=zone, place=place, route=pack_position(0, point), spawn_x=x, spawn_y=y)
     flight = cast("type[Entity]", kind.cls).DECLARATION.flight
     fields.update(speed=flight and flight.speed, cs_shooter=shooter, cs_spared=f"{spared} {target}".strip())
     return cast(Projectile, kind.make(ref.oid, "", fields))

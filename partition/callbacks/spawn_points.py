@@ -28,7 +28,7 @@ def read_spawn_points(
         for shape in (shape for shape in tiles.objects if shape.type in by_name):
             kind, (x, y) = by_name[shape.type], shape.center
             label = f"map {map_name} at ({x:g}, {y:g}), object {shape.id} ({shape.type})"
-            is_buried = tiles.nearest_free(x, y) is None
+            is_buried = tiles.floor_at(shape.center).nearest_free(x, y) is None
             if not (0 <= x < tiles.width and 0 <= y < tiles.height):
                 problems.add(f"{label}: it is outside the map; move it")
             elif (
@@ -37,7 +37,9 @@ def read_spawn_points(
                 buried.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
             offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
             fields = _fields(offered, kind.kind, label, problems)
-            yield SpawnPoint(_name(kind.kind.name, x, y, counts), x, y, kind, fields, is_buried)
+            yield SpawnPoint(
+                _name(kind.kind.name, x, y, counts), x, y, kind, fields, is_buried, shape.elevation
+            )
 
     points = {name: tuple(sorted(read(name), key=lambda point: point.x)) for name in world.maps}
     if problems:

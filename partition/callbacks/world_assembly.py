@@ -19,6 +19,7 @@ from connserver.protocol.introspection import parameters_of
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import array_header
 from connserver.world import Avatar, Entity, Instance, Projectile, WorldState
+from connserver.world.avatar import CLICK
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
@@ -91,6 +92,12 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         other = table.methods.setdefault(method.name, method)
         if other is not method and other.room not in table.worlds:
             refuse_taken(method.name, method.source, table)
+    click = methods.get(CLICK) if declared.maps_with_floors else None
+    if click is not None and not any(each.name == "elevation" for each in click.signature.parameters):
+        click.source.refuse(
+            f"world {name} has a map with floors, so clicks also have an elevation; give the override of "
+            f"{CLICK} the parameter `elevation: float | None = None`, and pass it on to super().walk"
+        )
     schema = [(kind.kind.name, kind.public) for kind in kinds]
     state = None
     if declared.state is not None:
@@ -112,7 +119,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         state=state,
         instances=by_map(instances, state),
         spawn_points=read_spawn_points(declared, kinds),
-        row_format=crc32(repr((schema, declared.sight)).encode()),
+        row_format=crc32(repr((schema, declared.sight, *declared.maps_with_floors)).encode()),
     )
     table.entities.update({kind.cls: kind for kind in kinds})
 

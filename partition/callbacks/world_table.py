@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
 
 from msgspec import Struct, field
 
+from connserver.protocol.elevations import elevated
 from connserver.protocol.objects import Object
 from connserver.world import Entity, Heading, Instance, Projectile
 from connserver.world.avatar import STEER
@@ -78,6 +79,12 @@ class SpawnPoint(Struct, frozen=True, eq=False):
     fields: Mapping[str, Any]
     is_buried: bool
     """Whether it is deep inside a wall, or lacks a field. It then keeps its entity, but spawns no other."""
+    elevation: float | None = None
+
+    @property
+    def position(self) -> tuple[float, float]:
+        """Its `(x, y)`, on its floor."""
+        return elevated(self.x, self.y, self.elevation)
 
 
 class StateKind(Struct, frozen=True, eq=False):
@@ -164,6 +171,15 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
     def client_features(self) -> list[str]:
         """The `new_features` that the client libraries of that release would not show correctly."""
         return [name for name in self.new_features if name != "on_arrive"]
+
+    def unsupported_features(self, chunks: bool | None, floors: bool) -> list[str]:
+        """Return what a client would not show correctly, given these arguments of its join."""
+        features = self.client_features if chunks is None else []
+        return (
+            [*features, "floors above each other"]
+            if self.declared.maps_with_floors and not floors
+            else features
+        )
 
     @property
     def name(self) -> str:

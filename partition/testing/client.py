@@ -12,6 +12,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from connserver.client.reading import error_of
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.plugin import Object
@@ -149,7 +150,8 @@ class Client:
         former, view = self._worlds.get(name), WorldView(self, name)
         self._worlds[name] = view
         try:
-            self.join(name, chunks=True)
+            is_upgraded = self._cluster.groups[0].dispatcher.level >= FeatureLevel.RETRIES
+            self.join(name, chunks=True, **({"floors": True} if is_upgraded else {}))
         except ClientError:
             self._worlds.pop(name)
             self._worlds |= {name: former} if former else {}

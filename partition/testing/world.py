@@ -27,6 +27,7 @@ from connserver.plugin.http import CALLS
 from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.plugin.imports.hooks import PREFIX
 from connserver.plugin.providers import Provider
+from connserver.protocol.elevations import elevation_of
 from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
@@ -449,8 +450,8 @@ class TestWorld:
     def fields(self, target: Target | Client | WorldView) -> dict[str, Any]:
         """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing.
 
-        An entity also has `x`, `y`, `map` and `instance`. A `Client` stands for its user object, and a
-        `WorldView` for its avatar.
+        An entity also has `x`, `y`, `map` and `instance`, and `elevation` on a map with floors. A `Client`
+        stands for its user object, and a `WorldView` for its avatar.
         """
         oid = self._stored_id(target)
         live = self._cluster.store(oid).live(oid)
@@ -459,8 +460,9 @@ class TestWorld:
         fields = {name: translate(getattr(live, name), self._stable_class) for name in live.__dict__}
         if not isinstance(live, Entity):
             return fields
-        x, y = read_route(live.route).position(self.now)
-        return {**fields, "x": x, "y": y, "map": live.map, "instance": live.instance}
+        x, y = point = read_route(live.route).position(self.now)
+        floor = {} if elevation_of(point) is None else {"elevation": elevation_of(point)}
+        return {**floor, **fields, "x": x, "y": y, "map": live.map, "instance": live.instance}
 
     def _stable_class(self, cls: type) -> type | None:
         """Return the test's import of a plugin's class, or else one that stays the same across crashes."""

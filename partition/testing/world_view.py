@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.client.worlds.tiles import WorldMap
 from connserver.errors import ClientError
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.headings import nearest_of_eight, to_heading
 from connserver.protocol.model import Message, Value
 from connserver.protocol.world_state import SeenEntity, WorldEvent, WorldState
@@ -26,9 +27,11 @@ class SeenMap(str):
         """Return the tile ID at a point, or None if the client does not have it."""
         return self._tiles.tile(layer, x, y)
 
-    def is_free(self, x: float, y: float) -> bool | None:
+    def is_free(self, x: float, y: float, elevation: float | None = None) -> bool | None:
         """Return whether a point is walkable, or None if the client does not have its tile."""
-        return self._tiles.is_free(x, y)
+        if isinstance(self._tiles, WorldMap):
+            return self._tiles.is_free(x, y, elevation)
+        return self._tiles.floor_at(elevated(x, y, elevation)).is_free(x, y)
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
         return str, (str(self),)  # a copy is only the name
@@ -37,7 +40,8 @@ class SeenMap(str):
 class WorldView:
     """A test client's view of a world, returned by `Client.world`. It changes as `TestWorld.advance` runs.
 
-    Entities are dicts of their visible fields, with `id`, `kind`, `x` and `y`.
+    Entities are dicts of their visible fields, with `id`, `kind`, `x` and `y`. On a map with floors, they
+    also have `elevation`.
 
     Example:
 
@@ -123,9 +127,9 @@ class WorldView:
         self._send(self._unacknowledged[-1:])
         self._client._cluster.settle()
 
-    def walk_to(self, x: float, y: float) -> None:
-        """Send the input `avatar.walk`, as a click on this point does."""
-        self.input("avatar.walk", x=x, y=y)
+    def walk_to(self, x: float, y: float, elevation: float | None = None) -> None:
+        """Send the input `avatar.walk`, as a click on this point does. `elevation` chooses a floor."""
+        self.input("avatar.walk", x=x, y=y, **({} if elevation is None else {"elevation": elevation}))
 
     def steer(self, dx: float, dy: float) -> None:
         """Send `avatar.steer` for any vector, as a client library does.
@@ -144,8 +148,9 @@ class WorldView:
             raise ClientError(str(reply["error"]), str(reply["reason"]))
 
     def _describe(self, entity: SeenEntity) -> dict[str, Any]:
-        x, y = entity.route.position(self._client._cluster.now)
-        return {**deepcopy(entity.fields), "id": entity.id, "kind": entity.kind, "x": x, "y": y}
+        x, y = point = entity.route.position(self._client._cluster.now)
+        floor = {} if elevation_of(point) is None else {"elevation": elevation_of(point)}
+        return {**floor, **deepcopy(entity.fields), "id": entity.id, "kind": entity.kind, "x": x, "y": y}
 
     def _send(self, inputs: list[tuple[int, str, Message]]) -> None:
         for number, method, fields in inputs if self._state.zone else ():

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from connserver.world.maps import MapError
 from tests.clients.gems import addresses
 from tests.clients.godot import engine, native
 from tests.integration.client_languages import START_S
@@ -29,6 +28,7 @@ def test_two_players_and_a_troll_walk_on_the_hills() -> None:
     (drawn,) = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
     assert sorted(drawn["names"]) == ["Ann", "Ben", "Troll"]
     assert -0.4 < drawn["lowest"] < drawn["highest"] < 0.4
+    assert drawn["above"] > 2.5, "one is on the bridge, and one below it"
 
 
 def test_paths_agree_with_godot(tmp_path: Path) -> None:
@@ -36,9 +36,8 @@ def test_paths_agree_with_godot(tmp_path: Path) -> None:
     with native.started(files, "-s", "bake.gd", "--", str(tmp_path), "200") as baker:
         baker.communicate(timeout=START_S)
     compare = runpy.run_path(str(COMPARISON))["compare"]
-    for scene in ("hills", "cliffs", "village", "slim", "gorge"):
+    for scene in ("hills", "cliffs", "village", "slim", "gorge", "underpass", "storeys", "spiral"):
         row = compare(tmp_path / f"{scene}.tres", 2)
-        _, missing, extra, _, median, _, _, off_mesh, *_ = row.split(" | ")
+        floors, _, missing, extra, _, median, _, _, off_mesh, *_ = row.split(" | ")
         assert (missing, extra) == ("0", "0") and float(off_mesh) < 0.7 and float(median) < 1.05, row
-    with pytest.raises(MapError, match="floors above each other"):
-        compare(tmp_path / "underpass.tres", 2)
+        assert int(floors) == {"underpass": 2, "storeys": 3, "spiral": 4}.get(scene, 1), row

@@ -23,6 +23,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
+from tests.clients.floor_cases import TIMES, slanted_bridge, steered_walks
 from tests.clients.netcode_vectors import is_close
 
 Step = dict[str, Any]
@@ -191,7 +192,46 @@ def on_hills() -> list[Step]:
     ]
 
 
+def on_floors() -> dict[str, list[Step]]:
+    """The avatar is predicted on the server's floors, and an orc follows the elevations of its route."""
+    tiles, scenarios = slanted_bridge(), dict[str, list[Step]]()
+    answer = {"reply": "realm.chunk", "fields": {"digest": tiles.describe()["digest"], **tiles.chunk(0, 0)}}
+    for number, walk in enumerate(steered_walks(tiles)):
+        first = whole({"self": [0, [(NOW - 1) * 1000, *walk["standing"]], "Ann"]}, **tiles.describe())
+        first["world"]["any_angle"] = True
+        (dx, dy), positions = walk["heading"], zip(TIMES, walk["positions"], strict=True)
+        scenarios[f"walk {number} on floors"] = [
+            *log_in(),
+            *join(first),
+            answer,
+            {"steer": [dx, dy], "sent": [[ZONE, 1, "avatar.steer", {"dx": dx, "dy": dy}, NOW]]},
+            *({"at": 100 + seconds, "scene": {"me": position}} for seconds, position in positions),
+        ]
+    climbing = [0, [NOW * 1000, 400, 100, 100, 900, 100, [0, 200, 0, 600, 300]], "Ann"]
+    click = [ZONE, 1, "avatar.walk", {"x": 4, "y": 6, "elevation": 3}, NOW + 2.8]
+    scenarios["without its chunk, an entity has the elevation of its route"] = [
+        *log_in(),
+        *join(whole({"self": climbing}, **tiles.describe())),
+        {"at": 101, "scene": {"me": [5, 1.5, 1]}},
+        {"at": 103, "scene": {"me": [9, 3, 1]}},
+        {"walk_to_scene": [4, 3, 6], "sent": [click]},
+    ]
+    flat = [[100, 1024], [0, 1024], [400, 1024], [0, 1024]]
+    wall = [12, 12, 1, [0, 1], [[100, 1], [0, 1], [400, 1], [5, 1]]]
+    for name, elevation, x in (("below", 0, 9), ("beside", 3, 5.87)):
+        standing = [0, [(NOW - 1) * 1000, 0, 500, 625, [elevation * 100]], "Ann"]
+        first = whole({"self": standing}, **tiles.describe(), editable=True)
+        scenarios[f"an avatar {name} a wall that was built upstairs"] = [
+            *log_in(),
+            *join(first | {"tiles": [[0, 0, 32, [0] * 64, flat], wall]}),
+            {"steer": [1, 0], "sent": [steer(1, 1)]},
+            {"at": 101, "scene": {"me": [x, elevation, 6.25]}},
+        ]
+    return scenarios
+
+
 SCENARIOS: dict[str, list[Step]] = {
+    **on_floors(),
     "positions in a 3D scene": on_hills(),
     **{scenario["name"]: from_vectors(scenario) for scenario in VECTORS["worlds"]},
     "frames carry tiles, state and tracked entities": [*IN_WORLD, *PUSHED],
@@ -202,11 +242,14 @@ SCENARIOS: dict[str, list[Step]] = {
     "an earlier server is joined without chunks": [
         *log_in(),
         {"at": 100, "join_world": "realm"},
-        {
-            "reply": "room.join",
-            "fields": {"status": 1, "error": "bad_argument", "reason": "chunks"},
-            "asked": ["room.join"],
-        },
+        *(
+            {
+                "reply": "room.join",
+                "fields": {"status": 1, "error": "bad_argument", "reason": unknown},
+                "asked": ["room.join"],
+            }
+            for unknown in ("floors", "chunks")
+        ),
         *join(whole())[1:],
     ],
     "the first frame follows the reply, and a second join shares the first": [

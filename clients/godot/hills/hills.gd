@@ -48,7 +48,7 @@ func _unhandled_input(event: InputEvent) -> void:
 		var ray := PhysicsRayQueryParameters3D.create(camera.position, end)
 		var hit := get_world_3d().direct_space_state.intersect_ray(ray)
 		if hit and event.button_index == MOUSE_BUTTON_LEFT:
-			world.walk_to(world.map.from_scene(hit.position))
+			world.walk_to(hit.position)
 
 
 func _on_entered(entity: ConnServerEntity) -> void:

@@ -5,6 +5,7 @@ extends Node3D
 const Shapes := preload("shapes.gd")
 const RADIUS := 36
 const CLEARING := Vector2(0, 7)
+const BRIDGE := Vector3(5, 5, 17)  # the middle of its deck
 
 var _random := RandomNumberGenerator.new()
 
@@ -12,10 +13,11 @@ var _random := RandomNumberGenerator.new()
 func _ready() -> void:
 	_random.seed = 5
 	_add_ground()
+	_add_bridge()
 	for index in 120:
 		var at := ground(_random.randf_range(-30, 30), _random.randf_range(-30, 30))
 		var size := _random.randf_range(0.8, 1.3)
-		if at.y < 1.2 or CLEARING.distance_to(Vector2(at.x, at.z / 1.5)) < 11:
+		if at.y < 1.2 or CLEARING.distance_to(Vector2(at.x, at.z / 1.5)) < 11 or _is_at_bridge(at):
 			continue
 		if index % 4:
 			_add_tree(at, size)
@@ -53,6 +55,27 @@ func _add_face(surface: SurfaceTool, a: Vector3, b: Vector3, c: Vector3) -> void
 	surface.set_normal(normal)
 	for corner: Vector3 in [a, b, c]:
 		surface.add_vertex(corner)
+
+
+func _add_bridge() -> void:
+	var corners := [ground(-5, BRIDGE.z), BRIDGE + Vector3.LEFT * 5, BRIDGE + Vector3.RIGHT * 5, ground(15, BRIDGE.z)]
+	for index in 3:
+		var along: Vector3 = corners[index + 1] - corners[index]
+		var span := Node3D.new()
+		span.position = corners[index] + along / 2
+		span.rotation.z = atan2(along.y, along.x)
+		add_child(span)
+		Shapes.box(span, Color("b9854f"), Vector3.DOWN * 0.1, Vector3(along.length(), 0.2, 3.2)).create_trimesh_collision()
+		for side: float in [-1.55, 1.55]:
+			Shapes.box(span, Color("8a5a33"), Vector3(0, 0.8, side), Vector3(along.length(), 0.1, 0.1))
+			for post in range(-2, 3):
+				Shapes.box(span, Color("8a5a33"), Vector3(post * along.length() / 4.1, 0.4, side), Vector3(0.1, 0.8, 0.1))
+			if index:
+				Shapes.box(self, Color("6b4a32"), corners[index] + Vector3(0, -2.1, side), Vector3(0.3, 4, 0.3))
+
+
+func _is_at_bridge(at: Vector3) -> bool:
+	return absf(at.x - BRIDGE.x) < 13 and at.z > BRIDGE.z - 4
 
 
 func _add_tree(at: Vector3, size: float) -> void:

@@ -20,6 +20,12 @@ static func cone(parent: Node3D, color: Color, at: Vector3, size: Vector3, top :
 	return add(parent, mesh, color, at, size)
 
 
+static func box(parent: Node3D, color: Color, at: Vector3, size: Vector3) -> MeshInstance3D:
+	var mesh := BoxMesh.new()
+	mesh.size = size
+	return add(parent, mesh, color, at, Vector3.ONE)
+
+
 static func add(parent: Node3D, mesh: Mesh, color: Color, at: Vector3, size: Vector3) -> MeshInstance3D:
 	var material := StandardMaterial3D.new()
 	material.albedo_color = color

@@ -1,5 +1,6 @@
 // The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
 import { DIAGONAL_RATIO, HEADING_SCALE, PENDING_S, SHARP_TURN, STEER_REPEAT_S, STEER_S, TURN_LAG } from "./constants.js";
+import { Sheet } from "./floors.js";
 import { Route } from "./route.js";
 import { slide } from "./slide.js";
 import { abs, copy, localTime, max } from "./values.js";
@@ -124,13 +125,16 @@ export class AvatarInputs {
 
   /** The route that the server will have made of `route` after the pending inputs. */
   predict(route, speed, map) {
-    const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
+    const n = map.resolution;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
       const start = max(time, route.start), round = max(abs(args.dx), abs(args.dy)) > 1 ? nearestInTile : toHundredths;
       const [x, y] = route.position(start).map(value => round(value, n) / 100);
+      const elevation = route.elevation(start), sheet = map.floors && new Sheet(map, Math.floor(x * n), Math.floor(y * n), elevation);
+      const isFree = (i, j) => sheet ? sheet.isFree(i, j) : map.isFree(i / n, j / n) !== false;
       const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
+      if (sheet) route = sheet.lift(route, elevation);
     }
     return route;
   }

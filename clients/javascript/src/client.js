@@ -209,9 +209,9 @@ export class Client extends Shares {
   async #joinWorld(world, chunks) {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
-      // A server of an earlier release does not know `chunks`.
-      const room = await this.join(name, { chunks })
-        .catch(error => error.error === "bad_argument" ? this.join(name) : Promise.reject(error));
+      // Servers of earlier releases refuse the newer arguments.
+      const retry = fields => error => error.error === "bad_argument" ? this.join(name, fields) : Promise.reject(error);
+      const room = await this.join(name, { chunks, floors: true }).catch(retry({ chunks })).catch(retry());
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
         if (!wasMember) await room.leave();

@@ -4,14 +4,15 @@ import { max, min } from "./values.js";
 
 /** A polyline that is walked at constant speed. The arithmetic is the server's, in the same order. */
 export class Route {
-  #legs = [];
+  #legs = []; #profile;
 
-  /** `numbers`: the route as it is sent, [start, speed, x0, y0, x1, y1, …]. */
+  /** `numbers`: the route as it is sent, [start, speed, x0, y0, x1, y1, …], and with floors a list of elevations. */
   constructor(numbers) {
     this.numbers = numbers;
+    if (numbers.length % 2) this.#profile = numbers.at(-1);
     const speed = numbers[1] / 100;
     let end = this.start = numbers[0] / 1000, [x, y] = this.origin = [numbers[2] / 100, numbers[3] / 100];
-    for (let index = 4; speed && index < numbers.length; index += 2) {
+    for (let index = 4; speed && index + 1 < numbers.length; index += 2) {
       const dx = numbers[index] / 100 - x, dy = numbers[index + 1] / 100 - y;
       const duration = Math.sqrt(dx * dx + dy * dy) / speed;
       if (!duration) continue;
@@ -29,6 +30,16 @@ export class Route {
     if (!leg) return this.origin;
     const remaining = max(0, leg.end - time);
     return [leg.x - leg.vx * remaining, leg.y - leg.vy * remaining];
+  }
+
+  /** The y in the scene, or undefined on a map without floors. */
+  elevation(time) {
+    const profile = this.#profile, walked = max(0, min(time, this.end) - this.start) * this.numbers[1];
+    if (!profile) return undefined;
+    let index = 1;
+    while (profile[index] <= walked) index += 2;
+    const before = profile[index - 2] ?? 0, from = profile[index - 1], to = profile[index + 1];  // none after the last
+    return (from + ((to - from) * (walked - before) / (profile[index] - before) || 0)) / 100;
   }
 
   /** The direction of the current or last leg, or undefined if there are no legs. */
@@ -59,6 +70,8 @@ export class Trajectory {
     const weight = Math.exp(min(0, from - time) / BLEND_S);
     return [x + errorX * weight, y + errorY * weight];
   }
+
+  elevation(time) { return this.#segmentAt(time).route.elevation(time); }
 
   direction(time) {
     const { route, direction } = this.#segmentAt(time);

@@ -25,7 +25,10 @@ export function applyPatch(map, chunks, [x, y, size, solid, layers]) {
   if (size === CHUNK_TILES) chunks.set(key, { cx, cy, ...decodeChunk(solid, layers) });
   else if (!chunk) return undefined;
   else {
-    chunk.solid[row] = chunk.solid[row] & ~(1 << column) | solid[0] << column;
+    solid.forEach((bit, floor) => {
+      const at = floor * CHUNK_TILES + row;
+      chunk.solid[at] = chunk.solid[at] & ~(1 << column) | bit << column;
+    });
     layers.forEach(([id], layer) => { chunk.layers[layer][row * CHUNK_TILES + column] = id; });
   }
   return { x, y, size };
@@ -36,9 +39,9 @@ export class WorldMap {
   #chunks;
 
   constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false, scene }, chunks) {
-    const { resolution = 1, origin = [0, 0, 0] } = scene ?? {};
+    const { resolution = 1, origin = [0, 0, 0], floors = 0 } = scene ?? {};
     width /= resolution, height /= resolution;
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin });
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin, floors });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -48,11 +51,18 @@ export class WorldMap {
   #chunkAt(x, y) { return this.#chunks.get(chunkKey(this, x >> 5, y >> 5)); }
 
   /** Whether a point is walkable, or undefined until its chunk has loaded. */
-  isFree(x, y) {
-    if (!this.#contains(x, y)) return false;
-    x *= this.resolution, y *= this.resolution;
-    const chunk = this.#chunkAt(x, y);
-    return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
+  isFree(x, y, elevation = -Infinity) {
+    return this.ground(x * this.resolution, y * this.resolution, (elevation - this.origin[1]) * 100)[1];
+  }
+
+  /** The level of a tile's ground that is nearest to the level `near`, and whether it is free. Until it has loaded, only `near`. */
+  ground(column, row, near) {
+    if (!this.#contains(column / this.resolution, row / this.resolution)) return [0, false];
+    const chunk = this.#chunkAt(column, row), levelOf = floor => chunk.layers[2 * floor]?.[(row & 31) * CHUNK_TILES + (column & 31)];
+    if (!chunk) return [near];
+    let floor = 0;
+    while (this.floors && levelOf(floor + 1) && 2 * near > levelOf(floor) + levelOf(floor + 1)) floor++;
+    return [levelOf(floor), !(chunk.solid[floor * CHUNK_TILES + (row & 31)] >>> (column & 31) & 1)];
   }
 
   /** The tile ID at a point, or undefined until its chunk has loaded. `layer`: a name or an index. */

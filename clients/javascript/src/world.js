@@ -23,6 +23,7 @@ class Entity {
 
   get x() { return this.#view.trajectory.position(this.#view.time())[0]; }
   get y() { return this.#view.trajectory.position(this.#view.time())[1]; }
+  get elevation() { return this.#view.trajectory.elevation(this.#view.time()); }
   get moving() { return this.#view.trajectory.isMoving(this.#view.time()); }
   get direction() { return this.#view.trajectory.direction(this.#view.time()); }
 }
@@ -82,9 +83,9 @@ export class World {
 
   steer(dx, dy) { if (this.#inputs.hold(dx, dy)) this.#update(); }
 
-  walkTo(x, y) {
+  walkTo(x, y, elevation) {
     this.#inputs.release();
-    return this.input(WALK, { x, y });
+    return this.input(WALK, this.map.floors && elevation !== undefined ? { x, y, elevation } : { x, y });
   }
 
   input(method, args = {}) {

@@ -172,9 +172,12 @@ namespace ConnServer
                 bool isHeading = new Pair(dx, dy).Longer > 1;
                 double x = Departure(from.X, isHeading, n), y = Departure(from.Y, isHeading, n);
                 var numbers = new List<object> { Round(start * 1000), Round(speed * 100) };
-                foreach (double coordinate in Sliding.Slide(map.IsSolid, x * n, y * n, dx, dy, speed * SteerS * n))
+                double? elevation = route.Elevation(start);
+                var sheet = elevation == null ? null : new Sheet(map, (int)(x * n), (int)(y * n), elevation.Value);
+                var isSolid = sheet == null ? (Func<int, int, bool>)map.IsSolid : sheet.IsSolid;
+                foreach (double coordinate in Sliding.Slide(isSolid, x * n, y * n, dx, dy, speed * SteerS * n))
                     numbers.Add(Hundredths(coordinate / n));
-                route = new Route(numbers);
+                route = sheet == null ? new Route(numbers) : sheet.Lift(new Route(numbers), elevation.Value);
             }
             return route;
         }

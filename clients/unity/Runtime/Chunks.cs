@@ -10,14 +10,15 @@ namespace ConnServer
         /// <summary>The last local time at which it was near the avatar.</summary>
         public double NeededAt = Shares.Clock();
 
-        /// <summary>A bit mask for each row.</summary>
-        readonly uint[] solid = new uint[ChunkTiles];
+        /// <summary>A bit mask for each row, floor by floor.</summary>
+        readonly uint[] solid;
         /// <summary>Layer by layer, and row by row.</summary>
         readonly uint[] tiles;
 
         public Chunk(List<object> masks, List<object> layers)
         {
-            for (int row = 0; row < ChunkTiles; row++)
+            solid = new uint[masks.Count];
+            for (int row = 0; row < masks.Count; row++)
                 solid[row] = (uint)(double)masks[row];
             tiles = new uint[layers.Count * ChunkTiles * ChunkTiles];
             int filled = 0;
@@ -34,7 +35,8 @@ namespace ConnServer
         public void SetTile(int x, int y, List<object> masks, List<object> layers)
         {
             int column = x % ChunkTiles, row = y % ChunkTiles;
-            solid[row] = solid[row] & ~(1u << column) | (uint)(double)masks[0] << column;
+            for (int floor = 0, at = row; floor < masks.Count; floor++, at += ChunkTiles)
+                solid[at] = solid[at] & ~(1u << column) | (uint)(double)masks[floor] << column;
             for (int layer = 0; layer < layers.Count; layer++)
             {
                 var runs = (List<object>)layers[layer];
@@ -42,7 +44,11 @@ namespace ConnServer
             }
         }
 
-        public bool IsSolid(int x, int y) => (solid[y % ChunkTiles] >> (x % ChunkTiles) & 1) == 1;
+        public bool IsSolid(int floor, int x, int y)
+        {
+            int row = floor * ChunkTiles + y % ChunkTiles;
+            return row < solid.Length && (solid[row] >> (x % ChunkTiles) & 1) == 1;
+        }
 
         public uint Tile(int layer, int x, int y) =>
             tiles[(layer * ChunkTiles + y % ChunkTiles) * ChunkTiles + x % ChunkTiles];

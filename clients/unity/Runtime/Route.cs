@@ -29,7 +29,7 @@ namespace ConnServer
     /// <remarks>The arithmetic is the server's, in the same order.</remarks>
     internal sealed class Route
     {
-        /// <summary>The route as it is sent: start, speed, x0, y0, x1, y1, …</summary>
+        /// <summary>The route as it is sent: start, speed, x0, y0, x1, y1, …, and with floors a list.</summary>
         public readonly List<object> Numbers;
         public readonly double Start, End;
 
@@ -48,7 +48,7 @@ namespace ConnServer
             End = Start = (double)numbers[0] / 1000;
             double speed = (double)numbers[1] / 100;
             var point = origin = PointAt(2);
-            for (int index = 4; speed != 0 && index < numbers.Count; index += 2)
+            for (int index = 4; speed != 0 && index + 1 < numbers.Count; index += 2)
             {
                 var offset = PointAt(index) - point;
                 double duration = offset.Length / speed;
@@ -66,6 +66,22 @@ namespace ConnServer
                 return origin;
             var leg = LegAt(time);
             return leg.Goal - leg.Velocity * Math.Max(0, leg.End - time);
+        }
+
+        /// <summary>The y in the scene, or null on a map without floors.</summary>
+        public double? Elevation(double time)
+        {
+            if (!(Numbers[Numbers.Count - 1] is List<object> profile))
+                return null;
+            double walked = Math.Max(0, Math.Min(time, End) - Start) * (double)Numbers[1], before = 0;
+            for (int index = 1; index < profile.Count; index += 2)
+            {
+                double next = (double)profile[index], from = (double)profile[index - 1];
+                if (next > walked)
+                    return (from + ((double)profile[index + 1] - from) * (walked - before) / (next - before)) / 100;
+                before = next;
+            }
+            return (double)profile[profile.Count - 1] / 100;
         }
 
         /// <summary>The direction of the current or last leg, or <paramref name="otherwise"/> without legs.</summary>

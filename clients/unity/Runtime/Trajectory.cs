@@ -36,6 +36,8 @@ namespace ConnServer
             return segment.Route.Position(time) + segment.Error * weight;
         }
 
+        public double? Elevation(double time) => segments[IndexAt(time)].Route.Elevation(time);
+
         public double Direction(double time)
         {
             var segment = segments[IndexAt(time)];

@@ -1,3 +1,4 @@
+using System;
 using System.Collections.Generic;
 
 namespace ConnServer
@@ -50,11 +51,22 @@ namespace ConnServer
             get
             {
                 var at = Trajectory.Position(DrawnAt);
+                if (Trajectory.Elevation(DrawnAt) is double elevation)
+                    return OnFloor(at, elevation);
                 ScenePoint point = world.CurrentMap.ToScene(at.X, at.Y), origin = world.CurrentMap.Origin;
                 if (point.Y > origin.Y || !world.CurrentMap.HasHeights)
                     groundHeight = point.Y - origin.Y;
                 return new ScenePoint(point.X, origin.Y + groundHeight, point.Z);
             }
+        }
+
+        ScenePoint OnFloor(Point at, double elevation)
+        {
+            var map = world.CurrentMap;
+            var ground = map.ToScene(at.X, at.Y, elevation);
+            // While a correction fades, the entity can be drawn beyond the edge of its floor.
+            bool isThere = ground.Y > map.Origin.Y && Math.Abs(ground.Y - elevation) * 100 <= map.MaxRise;
+            return isThere ? ground : new ScenePoint(ground.X, (float)elevation, ground.Z);
         }
 
         double DrawnAt => this == world.Me ? world.Time : world.RenderTime;

@@ -53,7 +53,14 @@ namespace ConnServer
         public bool IsLoaded(int x, int y) => Contains(x, y) && chunks.At(Version, x, y) != null;
 
         /// <summary>Whether a tile is a wall or outside the map. False until its chunk has loaded.</summary>
-        public bool IsSolid(int x, int y) => !Contains(x, y) || (chunks.At(Version, x, y)?.IsSolid(x, y) ?? false);
+        public bool IsSolid(int x, int y) => IsSolidOn(0, x, y);
+
+        /// <summary>Like <see cref="IsSolid(int, int)"/>, on the floor that is nearest to a y of the scene.</summary>
+        public bool IsSolid(int x, int y, double elevation) =>
+            IsSolidOn(NearestFloor(x, y, (elevation - Origin.Y) * 100), x, y);
+
+        internal bool IsSolidOn(int floor, int x, int y) =>
+            !Contains(x, y) || (chunks.At(Version, x, y)?.IsSolid(floor, x, y) ?? false);
 
         /// <summary>
         /// The tile ID, including Tiled's flip flags: 0 for no tile, and null until its chunk has loaded.

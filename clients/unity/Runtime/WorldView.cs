@@ -105,15 +105,22 @@ namespace ConnServer
 
         /// <summary>Walks to a point along a path that the server finds.</summary>
         /// <returns>The input's number.</returns>
-        public long WalkTo(double x, double y)
-        {
-            inputs.Release(stops: false);
-            return Input(AvatarInputs.Walk, new Map { ["x"] = x, ["y"] = y });
-        }
+        public long WalkTo(double x, double y) => Walk(new Map { ["x"] = x, ["y"] = y });
 
         /// <summary>Walks to a position in the scene of a 3D map, such as the hit of a click's ray.</summary>
         /// <returns>The input's number.</returns>
-        public long WalkTo(ScenePoint point) => WalkTo(point.X - CurrentMap.Origin.X, point.Z - CurrentMap.Origin.Z);
+        public long WalkTo(ScenePoint point)
+        {
+            double x = point.X - CurrentMap.Origin.X, y = point.Z - CurrentMap.Origin.Z;
+            return CurrentMap.Floors == 0
+                ? WalkTo(x, y) : Walk(new Map { ["x"] = x, ["y"] = y, ["elevation"] = (double)point.Y });
+        }
+
+        long Walk(Map goal)
+        {
+            inputs.Release(stops: false);
+            return Input(AvatarInputs.Walk, goal);
+        }
 
         /// <summary>Stops the avatar, whether it is steered or walking to a point.</summary>
         public void Stop()
@@ -135,15 +142,19 @@ namespace ConnServer
         // --- for the client ---
 
         /// <summary>Joins the room that stands for the membership.</summary>
-        internal async Task<Room> JoinRoom()
+        internal async Task<Room> JoinRoom(bool hasFloors = true)
         {
+            var fields = new Map { ["chunks"] = loadsChunks };
+            if (hasFloors)
+                fields["floors"] = true;
             try
             {
-                return await client.Join(Name, new Map { ["chunks"] = loadsChunks });
+                return await client.Join(Name, fields);
             }
             catch (CallError error) when (error.Error == "bad_argument")
             {
-                return await client.Join(Name);  // a server of an earlier release does not know `chunks`
+                // Servers of earlier releases refuse the newer arguments.
+                return await (hasFloors ? JoinRoom(hasFloors: false) : client.Join(Name));
             }
         }
 

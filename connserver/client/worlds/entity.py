@@ -60,6 +60,11 @@ class Entity(Generic[S]):
         return self._drawn().position(self._drawn_time())[1]
 
     @property
+    def elevation(self) -> float | None:
+        """The y in the scene at which to draw it now, if the map has floors."""
+        return self._drawn().elevation(self._drawn_time())
+
+    @property
     def moving(self) -> bool:
         """Whether it is drawn walking."""
         return self._drawn().is_moving(self._drawn_time())

@@ -111,9 +111,11 @@ class Worlds:
 
 
 async def _join_world(join: _Join, name: str, *, chunks: bool) -> Room[Any]:
-    try:
-        return await join(name, chunks=chunks)
-    except ClientError as error:
-        if error.error != "bad_argument":
-            raise
-    return await join(name)  # a server of an earlier release does not know `chunks`
+    """Join with the arguments that the server knows. Those of earlier releases refuse the newer ones."""
+    for arguments in ({"chunks": chunks, "floors": True}, {"chunks": chunks}):
+        try:
+            return await join(name, **arguments)
+        except ClientError as error:
+            if error.error != "bad_argument":
+                raise
+    return await join(name)

@@ -97,9 +97,9 @@ class SyncWorld:
         """Return the events since the previous call, at most the latest 1,024."""
         return self._run(lambda: [self._events.popleft() for _ in range(len(self._events))])
 
-    def walk_to(self, x: float, y: float) -> int:
+    def walk_to(self, x: float, y: float, elevation: float | None = None) -> int:
         """Like `World.walk_to`."""
-        return self._run(lambda: self._world.walk_to(x, y))
+        return self._run(lambda: self._world.walk_to(x, y, elevation))
 
     def steer(self, dx: float, dy: float) -> None:
         """Like `World.steer`."""

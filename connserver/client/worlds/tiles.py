@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Mapping
 from itertools import product
-from math import dist
+from math import dist, inf
 from typing import Any
 
 from connserver.client.shares import local_time
@@ -28,6 +28,7 @@ class WorldMap:
     * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
     * `width`, `height`: the size in tiles, or on a 3D map in the scene's units.
     * `resolution`, `origin`: a 3D map's tiles per unit, and the scene position of its corner.
+    * `floors`: how many [floors](../3d.md#floors-and-bridges) it has above each other, or 0 if none overlap.
     * `editable`: whether tiles can change. Only those near the avatar are then known.
     * `tile_size`, `layers`, `tilesets`, `digest`: as in [Map data](protocol.md#map-data).
 
@@ -43,6 +44,7 @@ class WorldMap:
         self.digest: str = description["digest"]
         self.resolution: int = description.get("scene", {}).get("resolution", 1)
         self.origin: list[int] = description.get("scene", {}).get("origin", [0, 0, 0])
+        self.floors: int = description.get("scene", {}).get("floors", 0)
         self.width: int = description["width"] // self.resolution
         self.height: int = description["height"] // self.resolution
         self.tile_size: list[int] = description["tile_size"]
@@ -51,12 +53,21 @@ class WorldMap:
         self.editable: bool = description.get("editable", False)
         self._chunks = chunks
 
-    def is_free(self, x: float, y: float) -> bool | None:
-        """Return whether a point is walkable, or None until its chunk has loaded."""
+    def is_free(self, x: float, y: float, elevation: float | None = None) -> bool | None:
+        """Return whether a point is walkable, or None until its chunk has loaded.
+
+        On a map with floors, that is the lowest ground, or the nearest to `elevation`.
+        """
         if not self._contains(x, y):
             return False
         chunk, column, row = self._locate(x, y)
-        return None if chunk is None else not chunk.solid[row] >> column & 1
+        if chunk is None:
+            return None
+        if self.floors and elevation is not None:
+            level, index = (elevation - self.origin[1]) * 100, row * CHUNK_TILES + column
+            distances = [abs(ids[index] - level) if ids[index] else inf for ids in chunk.layers[::2]]
+            row += distances.index(min(distances)) * CHUNK_TILES
+        return row >= len(chunk.solid) or not chunk.solid[row] >> column & 1
 
     def tile(self, layer: str | int, x: float, y: float) -> int | None:
         """Return the tile ID at a point: 0 for no tile, and None until its chunk has loaded.

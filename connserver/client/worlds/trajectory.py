@@ -6,6 +6,7 @@ from math import dist, exp, inf
 from typing import NamedTuple
 
 from connserver.client_constants import BLEND_S, MAX_BLEND_TILES, TELEPORT_TILES
+from connserver.protocol.elevations import elevation_of
 from connserver.protocol.routes import Route
 
 
@@ -42,6 +43,9 @@ class Trajectory:
         segment = self._segment_at(time)
         (x, y), weight = segment.route.position(time), exp(min(0.0, segment.since - time) / BLEND_S)
         return x + segment.error_x * weight, y + segment.error_y * weight
+
+    def elevation(self, time: float) -> float | None:
+        return elevation_of(self._segment_at(time).route.position(time))
 
     def direction(self, time: float) -> float:
         segment = self._segment_at(time)

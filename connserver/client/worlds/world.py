@@ -142,9 +142,14 @@ class World(Generic[S]):
 
         return stop
 
-    def walk_to(self, x: float, y: float) -> int:
-        """Walk to a point along a path that the server finds, and return the input's number."""
+    def walk_to(self, x: float, y: float, elevation: float | None = None) -> int:
+        """Walk to a point along a path that the server finds, and return the input's number.
+
+        On a map with floors, `elevation` chooses one. By default it is the avatar's.
+        """
         self._inputs.release()
+        if elevation is not None and self.map.floors:
+            return self.input(WALK, x=x, y=y, elevation=elevation)
         return self.input(WALK, x=x, y=y)
 
     def steer(self, dx: float, dy: float) -> None:

@@ -28,6 +28,7 @@ OPAQUE: Final = 2
 FLOOR_BITS: Final = 2
 """On a map with floors, the flags of each floor are shifted by this much more than those of the one below."""
 MAX_EDITABLE_FLOORS: Final = 8 // FLOOR_BITS
+ANY_SOLID: Final = sum(SOLID << floor * FLOOR_BITS for floor in range(MAX_EDITABLE_FLOORS))
 
 ChunkKey: TypeAlias = tuple[int, int]
 """The column and row of a chunk."""
@@ -43,7 +44,8 @@ Changes: TypeAlias = dict[str, list[int | None]]
 _UNCHANGED: Final[list[int | None]] = [None] * CHUNK_AREA
 
 Blocker: TypeAlias = tuple[str, list[int]]
-"""How an entity that covers tiles is listed (see `EntityDeclaration.listed_as`), and their indexes."""
+"""How an entity that covers tiles is listed (see `EntityDeclaration.listed_as`), and their indexes.
+Each floor below a tile's adds CHUNK_AREA."""
 
 
 class Ground(Struct, array_like=True):

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from math import dist, floor, inf, isfinite
 from mmap import mmap
-from typing import Final, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.routes import PRECISION, pack_elevated_route, to_units
@@ -36,6 +36,9 @@ class BuiltTiles(Protocol):
 
     def use_path(self, path: Sequence[float]) -> None:
         """Note a path that the running handler has found."""
+
+    def entity_on(self, number: int | None, x: float, y: float, kind: Any) -> Any:
+        """Like `TileMap.entity_at`, on one floor of a tile."""
 
     def load_line(self, x0: float, y0: float, x1: float, y1: float, margin: int) -> bool:
         """Load the chunks around a line. Returns False if it leaves the map or is too long."""
@@ -110,7 +113,7 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
         return pack_elevated_route(start, speed, points, elevations)
 
     def pack_course(self, start: float, speed: float, line: Sequence[float], target: Point) -> bytes:
-        """Pack the route of a projectile: along the ground, or straight at what is visible on another floor."""
+        """Pack a projectile's route: along the ground, or straight at what is visible on another floor."""
         origin = self.on_ground((line[0], line[1]))
         if self.leads_to(origin, target) or not self.is_visible(origin, target):
             return self._pack_route(start, speed, line)
@@ -154,7 +157,13 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
         elif node != NONE:
             super().set_tile(self._layer_of(node, number), x, y, tile)
 
-    def floor_of(self, column: int, row: int) -> int | None:
+    def entity_at(self, x: float, y: float, kind: Any = None) -> Any:
+        if self._built is None:
+            return super().entity_at(x, y, kind)
+        x, y = x * self.resolution, y * self.resolution
+        return self._built.entity_on(self.floor_of(x, y), x, y, kind)
+
+    def floor_of(self, column: float, row: float) -> int | None:
         """Return the number that the view's floor has in a tile, or None if it has no ground there."""
         node = self._floors.locate(column, row, self._level)
         return None if node == NONE else node // self._floors.area

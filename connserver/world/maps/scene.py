@@ -64,8 +64,8 @@ class Marker:
     ) -> None:
         if not (are_numbers(at, 3) and (are_numbers(size, 2) or are_numbers(size, 3)) and min(size) >= 0):
             raise ValueError(
-                f"the marker {name or type!r:.80} needs a position (x, y, z) and a size (x, z) or (x, y, z) that "
-                f"is not negative, not {at!r:.80} and {size!r:.80}"
+                f"the marker {name or type!r:.80} needs a position (x, y, z) and a size (x, z) or "
+                f"(x, y, z) that is not negative, not {at!r:.80} and {size!r:.80}"
             )
         self.type = type
         self.at = at

@@ -9,8 +9,8 @@ Invariant: no leg touches a solid tile, even after a 3D map has rounded its ends
 
 from __future__ import annotations
 
-from math import ceil, floor, sqrt
-from typing import Final
+from math import ceil, floor, isfinite, sqrt
+from typing import Final, NoReturn
 
 from connserver.client_constants import HEADING_SCALE
 from connserver.world.maps.grid import Grid, to_hundredths
@@ -32,10 +32,7 @@ _SPARE_TILES: Final = 2
 def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
     """Return the route from (x, y) in direction (dx, dy), sliding along walls, of at most `distance`."""
     if dx not in _COMPONENTS or dy not in _COMPONENTS:
-        raise ValueError(
-            f"the direction is ({dx}, {dy}), but each component must be an integer from {-HEADING_SCALE} to "
-            f"{HEADING_SCALE}"
-        )
+        _refuse_direction(dx, dy)
     if not grid.is_free(x, y):
         return [x, y]
     px, py, budget = to_hundredths(x), to_hundredths(y), floor(distance * 100_000 + 0.5)
@@ -46,7 +43,27 @@ def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> 
     def is_free(i: int, j: int) -> bool:
         return 0 <= i < width and 0 <= j < height and not cells[j * width + i]
 
-    points, corners = _walk(is_free, px, py, dx, dy, budget)
+    return _route(is_free, px, py, dx, dy, budget)
+
+
+def slide_on(is_free: IsFree, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
+    """Like `slide`, for tiles that are not in a grid."""
+    if dx not in _COMPONENTS or dy not in _COMPONENTS:
+        _refuse_direction(dx, dy)
+    if not (isfinite(x + y) and is_free(floor(x), floor(y))):
+        return [x, y]
+    return _route(is_free, to_hundredths(x), to_hundredths(y), dx, dy, floor(distance * 100_000 + 0.5))
+
+
+def _refuse_direction(dx: int, dy: int) -> NoReturn:
+    raise ValueError(
+        f"the direction is ({dx}, {dy}), but each component must be an integer from {-HEADING_SCALE} to "
+        f"{HEADING_SCALE}"
+    )
+
+
+def _route(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> list[float]:
+    points, corners = _walk(is_free, x, y, dx, dy, budget)
     if corners:
         points = shorten(straighten(is_free, points, corners), budget // 1000)
     route: list[float] = []

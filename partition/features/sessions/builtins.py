@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from msgspec import Struct
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import (
     KEY_CHARS,
@@ -168,7 +169,9 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
     if group.plugins.room_kind(room) is PLAIN:
-        _refuse_unknown(fields, *(["claim", "chunks"] if world is not None else []))
+        # During an upgrade, a rejoin could take `floors` to the previous release, which would refuse it.
+        newest = ["floors"] if group.dispatcher.level >= FeatureLevel.RETRIES else []
+        _refuse_unknown(fields, *(["claim", "chunks", *newest] if world is not None else []))
     history = _integer(fields, "history", 0, ROOM_HISTORY)
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")
@@ -180,7 +183,8 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         # A world has no history, but every library asks for all of it when it rejoins its rooms.
         is_rejoin = "claim" in fields or history == ROOM_HISTORY
         rejoin = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
-        group.worlds.players.join(session, world, request, rejoin, _flag(fields, "chunks"))
+        chunks, floors = _flag(fields, "chunks"), bool(_flag(fields, "floors"))
+        group.worlds.players.join(session, world, request, rejoin, chunks, floors)
         return None
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
     group.session_services.memberships.join(session, room, request, own, history=history)

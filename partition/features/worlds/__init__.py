@@ -18,7 +18,7 @@ bodies.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `arrivals`: the zones that a new primary loads for `on_arrive`.
 * `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
-* `flights`, `collisions`: projectiles, and what they hit.
+* `flights`, `courses`, `collisions`: projectiles, their geometry, and what they hit.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `terrain`: changed and generated tiles.
 * `states`, `tracking`: the replicas of world-wide state, and the positions of distant entities.

@@ -41,7 +41,11 @@ class Controllers:
         stored = self._objects.get(tracking_id(world, user), StoredTracking)
         return stored.entities if stored is not None else ()
 
+    def claim(self, session: Session, world: str) -> Claim | None:
+        """Return the last claim on the avatar of a session's user."""
+        return self._objects.get(claim_id(avatar_id(world, session.user)), Claim)
+
     def claimed_chunks(self, session: Session, world: str) -> bool | None:
         """Return `chunks` of the avatar's claim, or None if it has no claim."""
-        claim = self._objects.get(claim_id(avatar_id(world, session.user)), Claim)
+        claim = self.claim(session, world)
         return None if claim is None else claim.chunks

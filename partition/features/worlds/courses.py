@@ -34,7 +34,7 @@ def wall_ahead(tiles: TileMap, course: Route, since: float) -> tuple[float, Poin
     return None
 
 
-def until(course: Route, time: float) -> Route:
+def ending_at(course: Route, time: float) -> Route:
     """Return a course that ends at a time."""
     line = *course.origin, *course.position(time)
     if isinstance(course, ElevatedRoute):

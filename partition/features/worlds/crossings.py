@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from connserver.protocol.routes import PRECISION, Route
 from connserver.world import TileMap
+from connserver.world.floors import floors_of
 from connserver.world.places import area_ids
 
 MIN_TILES: Final = 1e-4
@@ -31,13 +32,17 @@ class Crossing(Struct, gc=False):
 
 def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> list[Crossing]:
     """Return the crossings of an entity that is in the `current` areas at the time `since`."""
-    if not tiles.area_index.bordering(*route.bounds()) and area_ids(tiles, *route.destination) == current:
+    if (
+        not tiles.area_index.bordering(*route.bounds())
+        and not (tiles.contents.floors and tiles.area_index.at(*route.origin))  # it can climb out of those
+        and area_ids(tiles, *route.destination) == current
+    ):
         return []
     crossings: list[Crossing] = []
     before = current
     for begin, time in _pieces(tiles, route, since):
         point = route.position(time)
-        if (ids := area_ids(tiles, *point)) != before:
+        if (ids := area_ids(tiles.floor_at(point), *point)) != before:
             if crossings:
                 crossings[-1].end = begin
             crossings.append(Crossing(begin, time, point, ids))
@@ -51,11 +56,12 @@ def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> 
 
 def _pieces(tiles: TileMap, route: Route, since: float) -> Iterator[tuple[float, float]]:
     """Cut a route at corners and borders, and yield the times of the beginning and middle of each piece."""
-    start = route.position(since)
+    start, floors = route.position(since), floors_of(tiles)
+    borders_along = tiles.area_index.borders_along if floors is None else floors.area_borders
     for end, corner in route.corners():
         if end > since:
             length, duration = dist(start, corner), end - since
-            for first, last in pairwise([0.0, *tiles.area_index.borders_along(start, corner), 1.0]):
+            for first, last in pairwise([0.0, *borders_along(start, corner), 1.0]):
                 if (last - first) * length > MIN_TILES:
                     yield since + first * duration, since + (first + last) / 2 * duration
             since, start = end, corner

@@ -13,10 +13,9 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from connserver.protocol.model import Message
-from connserver.protocol.routes import Route, pack_route, read_route
+from connserver.protocol.routes import Route, read_route
 from connserver.world import TileMap
 from connserver.world.blocking import ONE_SQUARE
-from connserver.world.maps.tile_map import first_wall
 from connserver.world.places import Point, split_place
 from partition.callbacks.effects import Caller, Launch
 from partition.callbacks.plugin_table import Method
@@ -24,6 +23,7 @@ from partition.callbacks.projectiles import pack_impact
 from partition.callbacks.world_table import FlightKind
 from partition.features.core import Core
 from partition.features.worlds.collisions import ROUNDING, contacts
+from partition.features.worlds.courses import ending_at, is_level, wall_ahead, wall_between
 from partition.features.worlds.entries import Entry
 from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.layout import Region, region_at, world_of
@@ -148,9 +148,8 @@ class Flights:
                 flight.end, flight.has_ended = min(time, flight.end), True
                 self._send_hit(zone, flight, tiles, target)
         if flight.end != former_end:
-            route = pack_route(course.start, course.speed, course.origin + course.position(flight.end))
             entry = flight.entry
-            zone.show_projectile(entry.id, entry.kind, read_route(route), entry.values, now)
+            zone.show_projectile(entry.id, entry.kind, ending_at(course, flight.end), entry.values, now)
 
     def _send_hit(self, zone: Zone, flight: Flight, tiles: TileMap, target: Entry | None) -> None:
         if target is not None:
@@ -175,10 +174,10 @@ def _find_wall(flight: Flight, tiles: TileMap) -> None:
     """Let a flight end just before the first wall on the rest of its course."""
     course = flight.course
     gap_s, (x, y) = ROUNDING / course.speed, course.origin
-    if not flight.ticks and not tiles.line_of_sight(x, y, x, y):
+    if not flight.ticks and not tiles.floor_at(course.origin).line_of_sight(x, y, x, y):
         flight.in_open_from = course.exit_time(*flight.cover, course.start) + gap_s
     since = max(flight.checked_until, flight.in_open_from)
-    found = first_wall(tiles, *course.position(since), *course.destination) if since < course.end else None
+    found = wall_ahead(tiles, course, since) if since < course.end else None
     if found is None:
         flight.end, flight.wall = course.end, None
     elif found[1] != flight.wall:
@@ -210,7 +209,9 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
 
 def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point, entry: Entry) -> bool:
     """Whether no wall is between a projectile and an entity in its radius, but the shooter or the entity."""
-    found = first_wall(tiles, *point, *target)
+    if not is_level(point, target):
+        return False
+    found = wall_between(tiles, point, target)
     if found is None or _is_in_wall(tiles, target, entry, found[1]):
         return True
     return flight.in_open_from > -inf and _contains(flight.cover, found[1])
@@ -218,7 +219,8 @@ def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point, ent
 
 def _is_in_wall(tiles: TileMap, point: Point, entry: Entry, wall: Point) -> bool:
     # On a 3D map, a wall can be thinner than the unit square, whose rest is then behind it.
-    return _contains(_bounds(point, entry), wall) and not tiles.line_of_sight(*point, *point)
+    is_there = _contains(_bounds(point, entry), wall) and is_level(point, wall)
+    return is_there and not tiles.floor_at(point).line_of_sight(*point, *point)
 
 
 def _bounds(point: Point, entry: Entry | None) -> Bounds:

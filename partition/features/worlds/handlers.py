@@ -101,7 +101,7 @@ class TickHandlers:
         assert entity is not None
         tiles = zone.world.declared.named_maps[entity.map]
         keys, route, body = tiles.area_keys, entry.planned, entry.body
-        before, after = keys.unpack(entity.area_ids, *point), tiles.objects_at(*point)
+        before, after = keys.unpack(entity.area_ids, *point), tiles.floor_at(point).objects_at(*point)
         inside = before
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in [area for area in (*before, *after) if (area in before) != (area in after)]:

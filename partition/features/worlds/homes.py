@@ -21,7 +21,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
-from connserver.protocol.routes import pack_route, read_route
+from connserver.protocol.routes import pack_position, read_route
 from connserver.world import Avatar, Entity
 from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
 from connserver.world.intents import INTENT, LAND
@@ -149,7 +149,7 @@ class Homes:
             # Nothing checks a parked avatar, so it must not keep what it has gained while news was held up.
             is_held_up = trail and trail[0].since < now - RECENT_S
             point = read_route(trail[0].route).position(trail[0].since) if is_held_up else route.position(now)
-            changes, trail = {"route": pack_route(now, 0, point)}, []
+            changes, trail = {"route": pack_position(now, point)}, []
             if entity.cs_intent not in ("", LAND):
                 changes[INTENT] = ""
         handover = replace(
@@ -299,10 +299,11 @@ class Homes:
     def _at_start(self, world: WorldDeclaration, place: str) -> dict[str, Any]:
         """Return the transient fields that put an entity at the start of a place."""
         tiles = world.maps[split_place(place)[0]]
-        x, y = first_start(tiles)
+        x, y = start = first_start(tiles)
+        tiles = tiles.floor_at(start)
         return {
             "place": place,
-            "route": pack_route(self._turn.world_time, 0, (x, y)),
+            "route": tiles._pack_route(self._turn.world_time, 0, (x, y)),
             "area_ids": area_ids(tiles, x, y),
             **({INTENT: LAND} if world.editable else {}),
         }

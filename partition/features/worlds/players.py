@@ -124,17 +124,19 @@ class Players:
         request: PendingRequest,
         rejoin: int | None,
         chunks: bool | None,
+        floors: bool,
     ) -> None:
         """Give a session control of its user's avatar. Raises ClientError if the game refuses.
 
-        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none. `chunks`: see `Claim`.
+        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none. For `chunks` and
+        `floors`, see `Claim`.
         """
         if self._dispatcher.level < FeatureLevel.INPUTS:
             raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
-        if chunks is None and world.client_features:
+        if unsupported := world.unsupported_features(chunks, floors):
             raise Refused(
                 OUTDATED,
-                f"world {world.name} uses {', '.join(world.client_features)}, which this client does not "
+                f"world {world.name} uses {', '.join(unsupported)}, which this client does not "
                 "support; update its ConnServer library, and join with its method for worlds",
             )
         avatar = avatar_id(world.name, session.user)
@@ -160,7 +162,7 @@ class Players:
         self._sessions.begin_join(session, world.name)
         reply["key"] = format_oid(avatar)
         if self._dispatcher.level >= FeatureLevel.CLUSTER_TIME:
-            self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks))
+            self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks, floors))
             reply["claim"] = number
         self._outcomes.replies.reply(request, reply, durable=True)
         self._connect(world, session.user)
@@ -193,8 +195,11 @@ class Players:
                 self._on_sync(SyncAvatar(session.user, world))
 
     def _is_outdated(self, session: Session, world: str) -> bool:
-        features = self._dispatcher.plugins.worlds[world].client_features
-        return bool(features) and self._controllers.claimed_chunks(session, world) is None
+        kind = self._dispatcher.plugins.worlds[world]
+        if not kind.client_features:
+            return False
+        claim = self._controllers.claim(session, world)
+        return claim is None or bool(kind.unsupported_features(claim.chunks, claim.floors))
 
     def _is_played_elsewhere(self, session: Session, world: str) -> bool:
         """Whether another client is connected. A restore brings back sessions whose gateways are gone."""

@@ -21,6 +21,7 @@ from itertools import islice
 from math import dist
 from typing import Final
 
+from connserver.protocol.elevations import elevated
 from connserver.protocol.ids import partition_of
 from connserver.world.blocking import ONE_SQUARE
 from connserver.world.declarations import VIEW_CELLS
@@ -146,7 +147,7 @@ class Population:
             squares = [square for square in squares if terrain.in_units._contains(*square)]
             if not all(terrain.in_units.is_known(*square) for square in squares):
                 heappush(self.due, (now + LOAD_RETRY_S, name))
-            elif all(_has_room(terrain, *square) for square in squares):
+            elif all(_has_room(terrain, elevated(*square, point.elevation)) for square in squares):
                 free.append(name)
             else:
                 heappush(self.due, (now + RETRY_S, name))
@@ -290,17 +291,17 @@ class Spawner:
 
 def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) -> None:
     for name, point in points:
-        place, position = zone.region.place, (point.x, point.y)
+        place, position = zone.region.place, point.position
         create_entity(point.kind.cls, place, position, dict(point.fields), zone=zone.name, spawn_point=name)
 
 
-def _has_room(terrain: Terrain, x: float, y: float) -> bool:
+def _has_room(terrain: Terrain, point: tuple[float, float]) -> bool:
     """Whether a point is free, or the map's author has put it into a wall, beside which it then spawns."""
-    if terrain.in_units.is_free(x, y):
+    if (tiles := terrain.in_units.floor_at(point)).is_free(*point):
         return True
-    contents, n = terrain.contents, terrain.resolution
-    is_in_wall = contents.generate is None and contents.solid[int(y * n) * contents.width + int(x * n)]
-    return bool(is_in_wall) and terrain.in_units.nearest_free(x, y) is not None
+    declared = terrain.world.declared.map_of(terrain.place).floor_at(point)
+    is_in_wall = terrain.contents.generate is None and not declared.is_free(*point)
+    return is_in_wall and tiles.nearest_free(*point) is not None
 
 
 def _zone_of(spawn_point: str) -> str:

@@ -46,6 +46,8 @@ class Claim(StoredRecord):
     number: int
     chunks: bool | None = None
     """That argument of the join. Libraries that omit it do not understand a world's `client_features`."""
+    floors: bool = False
+    """Whether the library understands maps with floors."""
 
 
 class StoredTracking(StoredRecord):

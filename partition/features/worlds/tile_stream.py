@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 
 from connserver.protocol.packing import array_header, reusable_packer
-from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey, ChunkTiles
+from connserver.world.maps.chunks import (
+    CHUNK_TILES,
+    FLOOR_BITS,
+    MAX_EDITABLE_FLOORS,
+    SOLID,
+    ChunkKey,
+    ChunkTiles,
+)
 
 if TYPE_CHECKING:
     from partition.features.worlds.entries import Player
@@ -43,7 +50,10 @@ MAX_SINGLE_TILES: Final = 128
 
 Window: TypeAlias = tuple[int, int, int, int]
 
-_SOLID_DIGITS: Final = bytes(ord("1" if flags & SOLID else "0") for flags in range(256))
+_SOLID_DIGITS: Final = [
+    bytes(ord("1" if flags >> floor * FLOOR_BITS & SOLID else "0") for flags in range(256))
+    for floor in range(MAX_EDITABLE_FLOORS)
+]
 
 _pack = reusable_packer()
 
@@ -66,16 +76,17 @@ class ClientTiles(Struct):
 class _Snapshot:
     """Packs the patches of one version of a chunk."""
 
-    def __init__(self, key: ChunkKey, tiles: ChunkTiles) -> None:
+    def __init__(self, key: ChunkKey, tiles: ChunkTiles, floors: int) -> None:
         self.tiles = tiles
+        self._floors = floors
         self._left, self._top = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES
 
     @cached_property
     def whole(self) -> bytes:
         from connserver.world.maps.layers import run_lengths  # which needs the `world` extra
 
-        digits = self.tiles.flags.translate(_SOLID_DIGITS)
-        solid = [int(digits[at : at + CHUNK_TILES][::-1], 2) for at in range(0, CHUNK_AREA, CHUNK_TILES)]
+        digits = b"".join(map(self.tiles.flags.translate, _SOLID_DIGITS[: self._floors]))
+        solid = [int(digits[at : at + CHUNK_TILES][::-1], 2) for at in range(0, len(digits), CHUNK_TILES)]
         return _pack([self._left, self._top, CHUNK_TILES, solid, list(map(run_lengths, self.tiles.layers))])
 
     def patches_since(self, former: ChunkTiles) -> list[bytes]:
@@ -85,7 +96,8 @@ class _Snapshot:
     def _single(self, index: int) -> bytes:
         row, column = divmod(index, CHUNK_TILES)
         layers = [[ids[index], 1] for ids in self.tiles.layers]
-        return _pack([self._left + column, self._top + row, 1, [self.tiles.flags[index] & SOLID], layers])
+        solid = [self.tiles.flags[index] >> floor * FLOOR_BITS & SOLID for floor in range(self._floors)]
+        return _pack([self._left + column, self._top + row, 1, solid, layers])
 
 
 class TileStream:
@@ -160,7 +172,8 @@ class TileStream:
         former = self._snapshots[key] = self._former.get(key)
         tiles = self._terrain.chunk_at(key)
         if tiles is not None and (former is None or tiles is not former.tiles):
-            snapshot = self._snapshots[key] = _Snapshot(key, tiles)
+            floors = self._terrain.contents.floors
+            snapshot = self._snapshots[key] = _Snapshot(key, tiles, floors.count if floors else 1)
             if former is not None:
                 self._patches[key] = snapshot.patches_since(former.tiles)
 

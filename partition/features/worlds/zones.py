@@ -13,8 +13,9 @@ from typing import Any, Final
 from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
-from connserver.protocol.routes import Route, read_route
+from connserver.protocol.routes import ElevatedRoute, Route, read_route
 from connserver.world import Avatar, Entity, WorldState
+from connserver.world.floors import nearest_in_space
 from connserver.world.intents import WALK
 from connserver.world.places import split_place
 from connserver.world.world import avatar_id
@@ -139,6 +140,7 @@ class ZoneRegistry:
         kind: EntityKind = self._dispatcher.plugins.entities[type(entity)]
         if is_new:
             self._forget_future(entity)
+            self._fit_to_floors(entity)
         entry = zone.update(entity, kind, self._turn.world_time)
         if is_new and "think" in kind.hooks:
             zone.schedule_think(entry, self._turn.world_time + think_in_s)
@@ -202,6 +204,14 @@ class ZoneRegistry:
             self._store.set_transient(entity._oid, "route", route.restarted(now))
         if entity.__dict__.get("cs_route_final_at", 0.0) > now:
             self._store.set_transient(entity._oid, "cs_route_final_at", now)
+
+    def _fit_to_floors(self, entity: Entity) -> None:
+        """Add or remove a route's elevations, if its map has gained or lost floors since it was stored."""
+        tiles, route = entity.DECLARATION.world.map_of(entity.place), read_route(entity.route)
+        if isinstance(route, ElevatedRoute) != bool(tiles.contents.floors):
+            points = [*route.origin, *(coordinate for _, point in route.corners() for coordinate in point)]
+            fitted = tiles.floor_at(entity.spawn_position)._pack_route(route.start, route.speed, points)
+            self._store.set_transient(entity._oid, "route", fitted)
 
     def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry, since: float = 0.0) -> None:
         """Update an entity's crossings if it has a new route, from its start or a later time."""
@@ -306,9 +316,12 @@ class ZoneRegistry:
         if zone is None or entity.place != zone.region.place:
             return []
         point = read_route(entity.route).position(now)
+        count, present = None if entity._cs_has_floors else limit, self._turn.world_time
         if zone.world.overhang and (entity.DECLARATION.size or zone.finds_large(cls)):
-            return zone.neighbors_by_footprint(entity, point, cls, radius, limit, now, self._turn.world_time)
-        return zone.neighbors(entity.entity_id, point, cls, radius, limit, now, self._turn.world_time)
+            found = zone.neighbors_by_footprint(entity, point, cls, radius, count, now, present)
+        else:
+            found = zone.neighbors(entity.entity_id, point, cls, radius, count, now, present)
+        return nearest_in_space(entity, found, radius, limit) if entity._cs_has_floors else found
 
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""

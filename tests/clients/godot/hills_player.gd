@@ -39,14 +39,23 @@ func _initialize() -> void:
 	root.push_input(click, true)
 	while me.scene_position.distance_to(goal) > 0.5:
 		await process_frame
-	ben.walk_to(ben.map.from_scene(Island.ground(3.5, 5)))
+	ben.walk_to(Island.ground(3.5, 5))
 	while _sample.world.entities[ben.me.id].fields.hp + me.fields.hp == 200:
 		await process_frame
+	process_frame.disconnect(_measure)
+
+	var below := Island.ground(Island.BRIDGE.x, Island.BRIDGE.z)
+	var other: ConnServerEntity = _sample.world.entities[ben.me.id]
+	ben.walk_to(Island.BRIDGE)
+	_sample.world.walk_to(below)
+	while other.scene_position.distance_to(Island.BRIDGE) > 0.4 or me.scene_position.distance_to(below) > 0.4:
+		await process_frame
+	var above := other.scene_position - me.scene_position
 	if arguments.size() > 1:
 		await RenderingServer.frame_post_draw
 		root.get_texture().get_image().save_jpg(arguments[1], 0.85)
 	var names: Array = _sample.world.entities.values().map(func(each): return each.fields.name)
-	print(JSON.stringify({names = names, lowest = _heights.min(), highest = _heights.max()}))
+	print(JSON.stringify({names = names, lowest = _heights.min(), highest = _heights.max(), above = above.y}))
 	quit()
 
 

@@ -92,7 +92,7 @@ func _act(step: Dictionary) -> void:
 		_world.walk_to(Vector2(step.walk_to[0], step.walk_to[1]))
 	elif "walk_to_scene" in step:
 		var goal: Array = step.walk_to_scene
-		_world.walk_to(_world.map.from_scene(Vector3(goal[0], goal[1], goal[2])))
+		_world.walk_to(Vector3(goal[0], goal[1], goal[2]))
 	elif "input" in step:
 		_world.input(step.input, step.args)
 	elif "stop" in step:

@@ -286,11 +286,13 @@ test("rooms and worlds are not confused", async () => {
 test("an earlier server is joined without chunks", async () => {
   const peer = await connect(), joining = peer.client.world("realm", { chunks: false });
   const reply = fields => peer.receive({ msg: "room.join", id: requests(peer, "room.join").at(-1).id, ...fields });
-  reply({ status: 1, error: "bad_argument", reason: "chunks" });
-  await settle();
+  for (const reason of ["floors", "chunks"]) {
+    reply({ status: 1, error: "bad_argument", reason });
+    await settle();
+  }
   peer.receive(whole({ self }));
   reply({ status: 0, room: "realm", seq: 0, key: "me" });
   await joining;
-  assert.deepEqual(requests(peer, "room.join").map(join => join.chunks), [false, undefined]);
+  assert.deepEqual(requests(peer, "room.join").map(join => [join.chunks, join.floors]), [[false, true], [false, undefined], [undefined, undefined]]);
   await peer.close();
 });

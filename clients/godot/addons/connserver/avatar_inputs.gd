@@ -4,6 +4,7 @@ extends RefCounted
 
 const Constants := preload("constants.gd")
 const Route := preload("route.gd")
+const Sheet := preload("sheet.gd")
 const Slide := preload("slide.gd")
 const STEER := "avatar.steer"
 const WALK := "avatar.walk"
@@ -127,7 +128,7 @@ func flush(time: float) -> void:
 
 ## The route that the server will have made of [param route] after the pending inputs.
 func predict(route: Route, speed: float, map: ConnServerWorldMap) -> Route:
-	var is_free := func(cell: Vector2i) -> bool: return not map.is_solid(cell)
+	var is_open := func(cell: Vector2i) -> bool: return not map.is_solid(cell)
 	for input in _pending:
 		if input.method != STEER:
 			continue
@@ -137,9 +138,14 @@ func predict(route: Route, speed: float, map: ConnServerWorldMap) -> Route:
 		var x := _departure(route.coordinate(start, 0), direction, n)
 		var y := _departure(route.coordinate(start, 1), direction, n)
 		var numbers := PackedFloat64Array([roundf(start * 1000), roundf(speed * 100)])
+		var elevation := route.elevation(start)
+		var sheet := Sheet.new(map, Vector2i(floori(x * n), floori(y * n)), elevation) if route.profile else null
+		var is_free := sheet.is_free if sheet else is_open
 		for coordinate in Slide.slide(is_free, x * n, y * n, direction, speed * Constants.STEER_S * n):
 			numbers.append(_hundredths(coordinate / n))
 		route = Route.new(numbers)
+		if sheet:
+			sheet.lift(route, elevation)
 	return route
 
 

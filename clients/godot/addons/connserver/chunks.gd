@@ -109,7 +109,7 @@ static func _area(key: Vector3i) -> Rect2i:
 class Chunk:
 	extends RefCounted
 
-	var _solid: PackedInt64Array  # a bit mask for each row
+	var _solid: PackedInt64Array  # a bit mask for each row, floor by floor
 	var _tiles := PackedInt64Array()  # layer by layer, and row by row
 
 	func _init(solid: Array, layers: Array) -> void:
@@ -123,12 +123,15 @@ class Chunk:
 
 	func set_tile(cell: Vector2i, solid: Array, layers: Array) -> void:
 		var inner := cell % SIDE
-		_solid[inner.y] = _solid[inner.y] & ~(1 << inner.x) | int(solid[0]) << inner.x
+		for number in solid.size():
+			var row := number * SIDE + inner.y
+			_solid[row] = _solid[row] & ~(1 << inner.x) | int(solid[number]) << inner.x
 		for layer in layers.size():
 			_tiles[(layer * SIDE + inner.y) * SIDE + inner.x] = int(layers[layer][0])
 
-	func is_solid(cell: Vector2i) -> bool:
-		return (_solid[cell.y % SIDE] >> (cell.x % SIDE)) & 1 == 1
+	func is_solid(cell: Vector2i, number: int) -> bool:
+		var row := number * SIDE + cell.y % SIDE
+		return row < _solid.size() and (_solid[row] >> (cell.x % SIDE)) & 1 == 1
 
 	func tile(layer: int, cell: Vector2i) -> int:
 		return _tiles[(layer * SIDE + cell.y % SIDE) * SIDE + cell.x % SIDE]

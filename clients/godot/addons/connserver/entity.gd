@@ -2,6 +2,7 @@ class_name ConnServerEntity
 extends RefCounted
 ## An entity of a [ConnServerWorld]. The object stays the same until the entity leaves the view.
 
+const Heights := preload("heights.gd")
 const Route := preload("route.gd")
 const Trajectory := preload("trajectory.gd")
 const WorldClock := preload("world_clock.gd")
@@ -20,6 +21,12 @@ var position: Vector2:
 ## Where to draw it in the scene of a 3D map. Over a gap, the entity keeps its last height.
 var scene_position: Vector3:
 	get:
+		var elevation := _trajectory.elevation(_drawn_at())
+		if not is_nan(elevation):
+			var ground := _map.to_scene(position, elevation)
+			# While a correction fades, the entity can be drawn beyond the edge of its floor.
+			var is_there := ground.y > _map.origin.y and absf(ground.y - elevation) * 100 <= Heights.max_rise(_map)
+			return ground if is_there else Vector3(ground.x, elevation, ground.z)
 		var point := _map.to_scene(position)
 		if point.y > _map.origin.y or not _map._has_heights:
 			_ground_height = point.y - _map.origin.y

@@ -7,6 +7,8 @@ const Constants := preload("constants.gd")
 
 ## The route as it is sent: [start, speed, x0, y0, x1, y1, …].
 var numbers: PackedFloat64Array
+## On a map with floors, the list that follows: [e0, d1, e1, …].
+var profile := PackedFloat64Array()
 var start: float
 var end: float
 
@@ -46,6 +48,17 @@ func coordinate(time: float, axis: int) -> float:
 
 func position(time: float) -> Vector2:
 	return Vector2(coordinate(time, 0), coordinate(time, 1))
+
+
+## The y in the scene, or NAN on a map without floors.
+func elevation(time: float) -> float:
+	var walked := (clampf(time, start, end) - start) * numbers[1]
+	var before := 0.0
+	for index in range(1, profile.size(), 2):
+		if profile[index] > walked:
+			return remap(walked, before, profile[index], profile[index - 1], profile[index + 1]) / 100
+		before = profile[index]
+	return profile[-1] / 100 if profile else NAN
 
 
 ## The direction of the current or last leg, or [param otherwise] if there are no legs.

@@ -23,6 +23,10 @@ func position(time: float) -> Vector2:
 	return segment.route.position(time) + segment.error * weight
 
 
+func elevation(time: float) -> float:
+	return _segments[_index_at(time)].route.elevation(time)
+
+
 func direction(time: float) -> float:
 	var segment := _segments[_index_at(time)]
 	return segment.route.direction(time, segment.direction)

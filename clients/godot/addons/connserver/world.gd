@@ -97,10 +97,15 @@ func steer(direction: Vector2) -> void:
 		_update()
 
 
-## Walks to a point along a path that the server finds. Returns the input's number.
-func walk_to(point: Vector2) -> int:
+## Walks to a point along a path that the server finds. Returns the input's number. The point is a
+## [Vector2] of the map, or a [Vector3] in the scene of a 3D map, which also chooses the floor.
+func walk_to(point: Variant) -> int:
+	var on_map: Vector2 = map.from_scene(point) if point is Vector3 else point
+	var args := {x = on_map.x, y = on_map.y}
+	if point is Vector3 and map.floors:
+		args.elevation = point.y
 	_inputs.release(false)
-	return input(AvatarInputs.WALK, {x = point.x, y = point.y})
+	return input(AvatarInputs.WALK, args)
 
 
 ## Stops the avatar, whether it is steered or walking to a point.
@@ -131,9 +136,10 @@ func leave() -> ConnServerReply:
 
 func _join() -> void:
 	var was_member: bool = name in _client._session.rooms and _client._session.rooms[name]._is_member
-	var room := await _client.join(name, {chunks = _loads_chunks})
-	if room.error == "bad_argument":  # a server of an earlier release does not know `chunks`
-		room = await _client.join(name)
+	var room := await _client.join(name, {chunks = _loads_chunks, floors = true})
+	for fields: Dictionary in [{chunks = _loads_chunks}, {}]:
+		if room.error == "bad_argument":  # servers of earlier releases refuse the newer arguments
+			room = await _client.join(name, fields)
 	if not room.error and not me:
 		if room._end_reason:
 			room = ConnServerRoom._failed(name, _client, room._not_a_member("forbidden"))
@@ -320,15 +326,19 @@ func _set_row(id: String, row: Array, is_avatar: bool, is_new_place: bool) -> bo
 		_notify(entity_entered, [entities[id]])
 	var entity := entities[id]
 	var kind: Dictionary = _description.kinds[int(row[0])]
-	var numbers := PackedFloat64Array(row[1])
+	var sent: Array = row[1]
+	var profile := PackedFloat64Array(sent[-1] if sent.size() % 2 else [])
+	var numbers := PackedFloat64Array(sent.slice(0, -1) if profile else sent)
 	var is_placed := is_new_place or not is_known
-	var is_new_route := is_placed or numbers != entity._route.numbers
+	var is_new_route := is_placed or numbers != entity._route.numbers or profile != entity._route.profile
 	entity.kind = kind.name
 	entity._leaves_at = INF
 	entity._is_avatar = is_avatar
 	entity._map = map
 	if is_new_route:
-		_set_route(entity, Route.new(numbers), is_placed)
+		var route := Route.new(numbers)
+		route.profile = profile
+		_set_route(entity, route, is_placed)
 	return (entity._set_fields(kind.fields, row.slice(2)) or is_new_route) and is_known
 
 
@@ -352,7 +362,8 @@ func _update(checks_chunks := true) -> void:
 	_clock.advance(_client)
 	_inputs.flush(_clock.time)
 	var route := _inputs.predict(me._route, me.fields.speed, map)
-	if _has_teleported or route.numbers != me._trajectory.route.numbers:
+	var drawn := me._trajectory.route
+	if _has_teleported or route.numbers != drawn.numbers or route.profile != drawn.profile:
 		me._trajectory.add(route, _clock.time, _clock.time, _has_teleported)
 	_has_teleported = false
 	if checks_chunks and _loads_chunks and not map.editable and _client.state == ConnServerClient.State.READY:

@@ -27,6 +27,8 @@ var tilesets: Array
 var resolution := 1
 ## The scene position of a 3D map's corner, below all its ground.
 var origin := Vector3.ZERO
+## How many floors a 3D map has above each other; 0 if none overlap.
+var floors := 0
 
 var _chunks: Chunks
 var _version: int
@@ -48,16 +50,19 @@ func _init(description: Dictionary, chunks: Chunks) -> void:
 	if _has_heights:
 		var scene: Dictionary = description.scene
 		resolution = int(scene.resolution)
+		floors = int(scene.get("floors", 0))
 		origin = Vector3(scene.origin[0], scene.origin[1], scene.origin[2])
 
 
 ## The scene position of the ground at a point, such as that of an event. Where there is no ground or it
-## has not loaded, the height is that of [member origin].
-func to_scene(point: Vector2) -> Vector3:
-	return origin + Vector3(point.x, Heights.at(self, point * resolution) if _has_heights else 0.0, point.y)
+## has not loaded, the height is that of [member origin]. With [member floors], it is on the one that is
+## nearest to the scene's y [param elevation].
+func to_scene(point: Vector2, elevation := -INF) -> Vector3:
+	var height := Heights.at(self, point * resolution, (elevation - origin.y) * 100) if _has_heights else 0.0
+	return origin + Vector3(point.x, height, point.y)
 
 
-## The point of the map at a scene position, for [method ConnServerWorld.walk_to].
+## The point of the map above or below a scene position.
 func from_scene(point: Vector3) -> Vector2:
 	return Vector2(point.x - origin.x, point.z - origin.z)
 
@@ -67,12 +72,10 @@ func is_loaded(cell: Vector2i) -> bool:
 	return _contains(cell) and _chunks.at(_version, cell) != null
 
 
-## Whether a tile is a wall or outside the map. False until its chunk has loaded.
-func is_solid(cell: Vector2i) -> bool:
-	if not _contains(cell):
-		return true
-	var chunk := _chunks.at(_version, cell)
-	return chunk != null and chunk.is_solid(cell)
+## Whether a tile is a wall or outside the map. False until its chunk has loaded. [param elevation] is
+## as for [method to_scene].
+func is_solid(cell: Vector2i, elevation := -INF) -> bool:
+	return _is_solid_on(Heights.nearest_floor(self, cell, (elevation - origin.y) * 100) if floors else 0, cell)
 
 
 ## The tile ID in the layer with this index in [member layers], including Tiled's flip flags: 0 for
@@ -85,6 +88,13 @@ func tile(layer: int, cell: Vector2i) -> int:
 		return 0
 	var chunk := _chunks.at(_version, cell)
 	return chunk.tile(layer, cell) if chunk else NOT_LOADED
+
+
+func _is_solid_on(number: int, cell: Vector2i) -> bool:
+	if not _contains(cell):
+		return true
+	var chunk := _chunks.at(_version, cell)
+	return chunk != null and chunk.is_solid(cell, number)
 
 
 func _contains(cell: Vector2i) -> bool:

@@ -8,6 +8,7 @@ used are in its group and not lent. Otherwise it is rolled back, and runs again 
 them.
 
 * `terrain`, `terrains`: the map of one place as handlers see it, and all those of a group.
+* `floors`: the same for a map with floors above each other.
 * `draft`: the reads and changes of the running handler.
 * `blockers`: entities that cover tiles.
 * `obstacles`, `repairs`, `routes`: which routes a change affects, what becomes of each, and their geometry.

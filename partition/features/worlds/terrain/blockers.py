@@ -19,7 +19,8 @@ from connserver.protocol.model import pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
 from connserver.world.blocking import ONE_SQUARE
-from connserver.world.maps.chunks import Blocker, ChunkKey, pack_blockers, read_blockers
+from connserver.world.floors import floors_of
+from connserver.world.maps.chunks import CHUNK_AREA, Blocker, ChunkKey, pack_blockers, read_blockers
 from connserver.world.places import split_place
 from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks.blocked import ChunkName
@@ -43,11 +44,13 @@ def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     declared, (x, y) = entity.DECLARATION, read_route(entity.route).destination
     tiles, (width, height) = declared.world.map_of(entity.place), declared.size or ONE_SQUARE
     n, name = tiles.resolution, declared.listed_as(entity._cs_is_blocking())
+    floors = floors_of(tiles.floor_at(read_route(entity.route).destination))
     by_chunk: dict[ChunkKey, Blocker] = {}
     for row in range(int(y) * n, min(int(y) + height, tiles.height) * n):
         for column in range(int(x) * n, min(int(x) + width, tiles.width) * n):
             key, index = locate(column, row)
-            by_chunk.setdefault(key, (name, []))[1].append(index)
+            if (floor := 0 if floors is None else floors.floor_of(column, row)) is not None:
+                by_chunk.setdefault(key, (name, []))[1].append(floor * CHUNK_AREA + index)
     return by_chunk
 
 

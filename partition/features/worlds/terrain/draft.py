@@ -107,7 +107,7 @@ class TileDraft(Struct, eq=False):
             else:
                 self._blockers[terrain, key].pop(entity.oid, None)
             if entity.DECLARATION.blocks:
-                self._paint(terrain, key, *blocker[1])
+                self._paint(terrain, key, *(index % CHUNK_AREA for index in blocker[1]))
 
     def blockers(self, terrain: Terrain, key: ChunkKey) -> Mapping[int, Blocker]:
         """Return the entities that cover a chunk's tiles."""

@@ -1,4 +1,4 @@
-"""The terrain of a map with floors. A tile's flags have FLOOR_BITS for each floor, so chunks stay as they are."""
+"""The terrain of a map with floors. All floors of a tile are in one chunk, and share its byte of flags."""
 
 from __future__ import annotations
 
@@ -6,22 +6,18 @@ from collections.abc import Sequence
 from mmap import mmap
 from typing import TYPE_CHECKING
 
-from connserver.protocol.elevations import elevation_of
-from connserver.protocol.routes import read_route
-from connserver.world import Entity
-from connserver.world.maps.chunks import CHUNK_AREA, Blocker, ChunkKey
 from connserver.world.maps.floor_queries import FloorMap
 from connserver.world.maps.grid import MAX_SEARCH_TILES
 from connserver.world.places import Point
 from partition.callbacks.world_table import WorldKind
-from partition.features.worlds.terrain.terrain import Terrain, tile_of
+from partition.features.worlds.terrain.terrain import Terrain
 
 if TYPE_CHECKING:
     from partition.features.worlds.terrain.terrains import Terrains
 
 
 class FloorTerrain(Terrain):
-    """Implements `BuiltTiles`. Its first grid has the flags themselves, and only `in_units` answers queries."""
+    """Implements `BuiltTiles`. Its first grid has the flags themselves, and `in_units` answers queries."""
 
     CELL_VALUES = bytes(range(256)), Terrain.CELL_VALUES[1]
 
@@ -56,18 +52,3 @@ class FloorTerrain(Terrain):
         if free is None and reach_tiles >= MAX_SEARCH_TILES:
             return view.nearest_free(*point, reach_tiles / self.resolution)
         return free
-
-
-def on_own_floor(entity: Entity, footprint: dict[ChunkKey, Blocker]) -> dict[ChunkKey, Blocker]:
-    """Move the tiles of a blocking entity to its floor, and drop those where that has no ground."""
-    tiles, point = entity.DECLARATION.world.map_of(entity.place), read_route(entity.route).destination
-    if not isinstance(tiles, FloorMap):
-        return footprint
-    view = tiles.floor_at(point if elevation_of(point) is not None else entity.spawn_position)
-
-    def lift(key: ChunkKey, indexes: list[int]) -> list[int]:
-        floors = (view.floor_of(*tile_of(key, index)) for index in indexes)
-        pairs = zip(floors, indexes, strict=True)
-        return [floor * CHUNK_AREA + index for floor, index in pairs if floor is not None]
-
-    return {key: (kind, lift(key, indexes)) for key, (kind, indexes) in footprint.items()}

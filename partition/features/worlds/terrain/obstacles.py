@@ -23,7 +23,7 @@ from connserver.protocol.routes import Route, read_route
 from connserver.world import Entity
 from connserver.world.declarations import HANDOVER_MARGIN
 from connserver.world.intents import DETOUR, INTENT, LAND
-from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey
+from connserver.world.maps.chunks import ANY_SOLID, CHUNK_AREA, CHUNK_TILES, ChunkKey
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
 from connserver.world.places import Point, split_place
 from partition.features.core import Core
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 SEARCHED_CHUNKS_PER_S: Final = 50
 """A chunk takes milliseconds to load, but a search must end before unused chunks are unloaded again."""
 
-_SOLID_BITS: Final = int.from_bytes(bytes([SOLID]) * CHUNK_AREA)
+_SOLID_BITS: Final = int.from_bytes(bytes([ANY_SOLID]) * CHUNK_AREA)
 
 
 class Watch(Struct, eq=False):
@@ -243,7 +243,7 @@ class Obstacles:
         for watch in [watch for watch in self._with_trails if watch.terrain is terrain]:
             if watch.entry.route.end > since or (watch.trail and watch.trail[-1].until > since):
                 trail = self._walked(watch, since)
-                self._put_back(watch, trails.before_tiles(trail, walls, terrain.resolution), walls)
+                self._put_back(watch, trails.before_tiles(trail, walls, terrain.in_units), walls)
 
     def run_waiting(self, until: float) -> Iterator[Zone]:
         """Give each waiting entity a turn until a Unix time, and yield its zone."""
@@ -319,5 +319,5 @@ class Obstacles:
 def _changed_tiles(key: ChunkKey, before: bytes, after: bytes) -> dict[Tile, bool]:
     """Compare the flags of a chunk, and return the tiles that have become solid (True) or free."""
     differences = ((int.from_bytes(before) ^ int.from_bytes(after)) & _SOLID_BITS).to_bytes(CHUNK_AREA)
-    indexes = [match.start() for match in re.finditer(bytes([SOLID]), differences)]
-    return {tile_of(key, index): bool(after[index] & SOLID) for index in indexes}
+    indexes = [match.start() for match in re.finditer(rb"[^\0]", differences)]
+    return {tile_of(key, index): bool(after[index] & differences[index]) for index in indexes}

@@ -8,9 +8,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from connserver.protocol.routes import Route, pack_route, read_route
+from connserver.protocol.elevations import elevated, elevation_of
+from connserver.protocol.routes import Route, read_route
 from connserver.world import TileMap
 from connserver.world.avatar import MAX_STEER_DELAY_S
+from connserver.world.floors import floors_of
 from connserver.world.intents import DETOUR, HOLD, LAND, WALK
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
 from connserver.world.places import LANDING_RANGE, Point, first_start, is_known_around, is_start
@@ -58,8 +60,8 @@ class Repair(Struct):
 
     def avoid_walls(self, since: float, closed: Container[Tile]) -> None:
         """Respect the tiles from a time on, at which the `closed` ones became solid."""
-        tiles, former = self.tiles, self.route
-        point = former.position(since)
+        point, former = self.route.position(since), self.route
+        tiles = self.tiles = self.tiles.floor_at(point)
         if self.intent == LAND:
             self._land(point)
             return
@@ -84,20 +86,23 @@ class Repair(Struct):
         bounds, limit = route.bounds(), MAX_SEARCH_TILES // self.tiles.resolution
         reach = min(round(dist(bounds[:2], bounds[2:])) + DETOUR_MARGIN, limit)
         self.intent = "{} {} {} {}".format(DETOUR, *route.destination, reach)
+        if (elevation := elevation_of(route.destination)) is not None:
+            self.intent += f" {elevation}"
 
     def find_detour(self) -> None:
         """Continue to the goal of a walk that a wall has cut, or stop if there is no path."""
         start = max(self.now, self.route.start)
-        point, (x, y, reach) = self.route.position(start), map(float, self.intent.split()[1:])
-        if (path := self.tiles.find_path(*point, x, y, reach)) is not None:
-            self.route, self.intent = read_route(pack_route(start, self.route.speed, path)), WALK
+        point, (x, y, reach, *elevation) = self.route.position(start), map(float, self.intent.split()[1:])
+        tiles, goal = self.tiles.floor_at(point), elevated(x, y, next(iter(elevation), None))
+        if (path := tiles.path_between(point, goal, reach)) is not None:
+            self.route, self.intent = read_route(tiles._pack_route(start, self.route.speed, path)), WALK
         elif self._knows(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
             self.route, self.intent = standing_at(point, start, 0), ""
 
     def leave_start(self, terrain: Terrain, reach_tiles: int) -> None:
         """Move an avatar that `is_at_solid_start` to open ground, if there is some within reach."""
         point, n = self.route.origin, terrain.resolution
-        free = terrain.open_ground(*point, reach_tiles)
+        free = terrain.open_ground(point, reach_tiles)
         if free and reach_tiles < MAX_SEARCH_TILES:  # no pocket, so the chunks beyond it do not matter
             reach_tiles = ceil(dist(point, free) * n) + POCKET_TILES
         if self._knows(point, reach_tiles / n) and free:
@@ -123,8 +128,10 @@ class Repair(Struct):
 
         def slide_from(start: float) -> Route:
             distance = speed * (float(until) - start)
-            points = self.tiles.slide(*route.position(start), int(dx), int(dy), distance)
-            return read_route(pack_route(start, speed, points))
+            tiles = self.tiles.floor_at(point := route.position(start))
+            return read_route(
+                tiles._pack_route(start, speed, tiles.slide(*point, int(dx), int(dy), distance))
+            )
 
         rest = slide_from(time)
         if is_interrupted or dist(rest.destination, route.destination) > TOLERANCE:
@@ -145,6 +152,7 @@ class Repair(Struct):
 
     def _land(self, point: Point) -> None:
         """Finish a teleport: move to the free point that is nearest to its destination."""
+        self.tiles = self.tiles.floor_at(point)
         self.intent, free = LAND, self.tiles.nearest_free(*point, LANDING_RANGE)
         if self.kind.is_avatar and not self.tiles.is_free(*point) and is_start(self.tiles, point):
             self.is_at_solid_start = True
@@ -159,7 +167,8 @@ class Repair(Struct):
 
     def _move_to(self, point: Point) -> None:
         if not self.route.origin == self.route.destination == point:
-            self.route = standing_at(point, self.now, self.route.speed)
+            floors = floors_of(self.tiles)
+            self.route = standing_at(floors.on_ground(point) if floors else point, self.now, self.route.speed)
 
     def _knows(self, point: Point, reach: float) -> bool:
         self.needs_chunks = not is_known_around(self.tiles, *point, reach)

@@ -8,7 +8,7 @@ from itertools import pairwise
 from math import dist, floor
 from typing import Final
 
-from connserver.protocol.routes import PRECISION, Route, pack_route, read_route
+from connserver.protocol.routes import PRECISION, Route, pack_position, read_route
 from connserver.world import TileMap
 from connserver.world.maps.grid import WALL_DISTANCE, Tile, clamp_into, to_hundredths
 from connserver.world.places import Point
@@ -23,10 +23,10 @@ def is_walkable(tiles: TileMap, route: Route) -> bool:
     """Whether all of a route is known to be clear."""
     point = route.origin
     for _, corner in route.corners():
-        if not tiles.is_clear(*point, *corner):
+        if not tiles.floor_at(point).is_clear(*point, *corner):
             return False
         point = corner
-    return point is not route.origin or tiles.is_free(*point)
+    return point is not route.origin or tiles.floor_at(point).is_free(*point)
 
 
 def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> float | None:
@@ -40,6 +40,7 @@ def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> 
 
 def _bisect_leg(tiles: TileMap, route: Route, begin: float, end: float) -> float | None:
     first, last = route.position(begin), route.position(end)
+    tiles = tiles.floor_at(first)
     if tiles.is_clear(*first, *last) or not (tiles.is_known(*first) or tiles.is_known(*last)):
         return None
     if dist(first, last) < TOLERANCE:
@@ -59,7 +60,7 @@ def part_of(tiles: TileMap, route: Route, since: float, until: float) -> Route:
     points = map(route.position, corner_times(route, since, max(since, until)))
     n = tiles.resolution
     rounded = [to_hundredths(coordinate * n) / (PRECISION * n) for point in points for coordinate in point]
-    return read_route(pack_route(since, route.speed, rounded))
+    return read_route(tiles.floor_at(route.position(since))._pack_route(since, route.speed, rounded))
 
 
 def cut_before_wall(tiles: TileMap, route: Route, since: float) -> Route:
@@ -74,7 +75,7 @@ def cut_before_wall(tiles: TileMap, route: Route, since: float) -> Route:
 
 def standing_at(point: Point, time: float, speed: float) -> Route:
     """Return a route without legs. Its speed is that at which the entity continues."""
-    return read_route(pack_route(floor(time * 1000) / 1000, speed, point))  # a later start counts as moving
+    return read_route(pack_position(floor(time * 1000) / 1000, point, speed))  # a later start is moving
 
 
 def step_out(tiles: TileMap, point: Point, closed: Container[Tile], toward: Point) -> Point | None:

@@ -25,6 +25,7 @@ from connserver.world.maps.chunks import (
     CHUNK_AREA,
     CHUNK_TILES,
     FEW_TILES,
+    FLOOR_BITS,
     OPAQUE,
     SOLID,
     Blocker,
@@ -33,6 +34,7 @@ from connserver.world.maps.chunks import (
     differing_tiles,
     read_blockers,
 )
+from connserver.world.maps.detours import DETOUR_REACH
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
 from connserver.world.maps.sliding import heading_reach
 from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap, in_tiles, in_units
@@ -43,8 +45,6 @@ if TYPE_CHECKING:
     from partition.features.worlds.terrain.draft import TileDraft
     from partition.features.worlds.terrain.terrains import Terrains
 
-DETOUR_REACH: Final = 24
-"""How far the longest path can leave the rectangle of its ends without a search."""
 SHORT_PATH: Final = 20.0
 """Without a search, a shorter path stays in the nine chunks around its start."""
 
@@ -54,8 +54,7 @@ SMALL_MAP_AREA: Final = 128 * 128
 cached_blockers: Final = lru_cache(16)(read_blockers)
 """Like `read_blockers`, for callers that do not change the result."""
 
-_UNKNOWN: Final = bytes([SOLID | OPAQUE]) * CHUNK_AREA
-_IS_SOLID, _IS_OPAQUE = (bytes(bool(flags & flag) for flags in range(256)) for flag in (SOLID, OPAQUE))
+_UNKNOWN: Final = b"\xff" * CHUNK_AREA
 
 
 class LoadedChunk(Struct, frozen=True):
@@ -69,6 +68,9 @@ class LoadedChunk(Struct, frozen=True):
 
 class Terrain(TileMap):
     """A map with its changed tiles and blocking entities."""
+
+    CELL_VALUES = tuple(bytes(bool(flags & flag) for flags in range(256)) for flag in (SOLID, OPAQUE))
+    """What each of its two grids has for the flags of a tile."""
 
     def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
         from connserver.world.maps.pathfinding import Pathfinder
@@ -129,8 +131,9 @@ class Terrain(TileMap):
         listed, flags = self.world.listed_kinds, dict[int, int]()
         for name, indexes in blockers.values():
             if name in listed and (added := listed[name][1]):
-                for index in indexes:
-                    flags[index] = flags.get(index, 0) | added
+                for listed_index in indexes:
+                    number, index = divmod(listed_index, CHUNK_AREA)
+                    flags[index] = flags.get(index, 0) | added << number * FLOOR_BITS
         return flags
 
     def keep_only(self, keys: Container[ChunkKey]) -> None:
@@ -174,7 +177,7 @@ class Terrain(TileMap):
             return
         left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
         columns, rows = min(CHUNK_TILES, width - left), min(CHUNK_TILES, self.height - top)
-        for cells, table in zip(self._cells, (_IS_SOLID, _IS_OPAQUE), strict=True):
+        for cells, table in zip(self._cells, self.CELL_VALUES, strict=True):
             square, start = flags.translate(table), top * width + left
             for first in range(0, rows * CHUNK_TILES, CHUNK_TILES):
                 cells[start : start + columns] = square[first : first + columns]
@@ -186,7 +189,7 @@ class Terrain(TileMap):
         if flags is None:
             flags = self._snapshots[key].flags[index]
         (solid, opaque), cell = self._cells, row * self.width + column
-        solid[cell], opaque[cell] = _IS_SOLID[flags], _IS_OPAQUE[flags]
+        solid[cell], opaque[cell] = (values[flags] for values in self.CELL_VALUES)
 
     def _load_window(self, left: int, top: int, right: int, bottom: int) -> bool:
         """Load the chunks of a rectangle, and return whether all are available."""
@@ -220,13 +223,13 @@ class Terrain(TileMap):
             x, y, x, y, floor(reach) + 2 if 0 <= reach < MAX_SEARCH_TILES else MAX_SEARCH_TILES + 2
         )
 
-    def open_ground(self, x: float, y: float, reach_tiles: int) -> tuple[float, float] | None:
+    def open_ground(self, point: tuple[float, float], reach_tiles: int) -> tuple[float, float] | None:
         """`Grid.nearest_open` for an entity's position. At the longest reach, a pocket will do."""
-        n, grid = self.resolution, self._solid
+        (x, y), n, grid = point, self.resolution, self._solid
         self._load_around(x * n, y * n, reach_tiles + POCKET_TILES)
         search = grid.nearest_open if reach_tiles < MAX_SEARCH_TILES else grid.way_out
-        point = search(x * n, y * n, reach_tiles)
-        return point and (point[0] / n, point[1] / n)
+        free = search(x * n, y * n, reach_tiles)
+        return free and (free[0] / n, free[1] / n)
 
     # --- what `TileMap` documents ---
 
@@ -251,6 +254,10 @@ class Terrain(TileMap):
         self.draft.set_tile(self, floor(x), floor(y), self._layer_index(layer), tile)
 
     def entity_at(self, x: float, y: float, kind: Any = None) -> Ref[Any] | None:
+        return self.entity_on(0, x, y, kind)
+
+    def entity_on(self, number: int | None, x: float, y: float, kind: Any) -> Ref[Any] | None:
+        """Like `entity_at`, on the floor with this number. None is one that the tile lacks."""
         if self.draft is None:
             raise TypeError("entity_at: this map is from an earlier handler; use self.tiles or world.tiles()")
         listed, numbers = self.world.listed_kinds, self.world.numbers_of(kind or Entity)
@@ -258,9 +265,10 @@ class Terrain(TileMap):
             raise TypeError(
                 f"entity_at: {kind!r:.80} covers no tiles; declare it with size=(1, 1) or `blocks`"
             )
-        if not self._contains(x, y):
+        if number is None or not self._contains(x, y):
             return None
         key, index = locate(floor(x), floor(y))
+        index += number * CHUNK_AREA
         for oid, (name, indexes) in reversed([*self.draft.blockers(self, key).items()]):
             if index in indexes and name in listed and listed[name][0].number in numbers:
                 return Ref(oid)

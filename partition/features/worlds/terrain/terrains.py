@@ -76,7 +76,14 @@ class Terrains:
     def get(self, world: WorldKind, place: str) -> Terrain:
         """Return the terrain of a place in an editable world."""
         key = world.name, place
-        return self.loaded.get(key) or self.loaded.setdefault(key, Terrain(self, world, place))
+        return self.loaded.get(key) or self.loaded.setdefault(key, self._create(world, place))
+
+    def _create(self, world: WorldKind, place: str) -> Terrain:
+        if not world.declared.map_of(place).contents.floors:
+            return Terrain(self, world, place)
+        from partition.features.worlds.terrain.floors import FloorTerrain  # which needs the `world` extra
+
+        return FloorTerrain(self, world, place)
 
     def open(self, context: RunContext, world: str, place: str) -> Terrain:
         """Return a terrain for a handler, which can then change it."""

@@ -42,15 +42,18 @@ def since(trail: Iterable[Stretch], time: float) -> Iterator[Stretch]:
     return (Stretch(each.route, max(each.since, time), each.until) for each in trail if each.until > time)
 
 
-def before_tiles(trail: Iterable[Stretch], closed: Iterable[Tile], resolution: int) -> Point | None:
-    """Return the point just before a trail first enters one of the tiles, if it does."""
+def before_tiles(trail: Iterable[Stretch], closed: Iterable[Tile], tiles: TileMap) -> Point | None:
+    """Return the point just before a trail first enters one of the tiles, if it does on their floor."""
+    n = tiles.resolution
     for stretch in trail:
         route = read_route(stretch.route)
         for begin, end in pairwise(corner_times(route, stretch.since, stretch.until)):
             start, goal = route.position(begin), route.position(end)
-            fraction = min((_entry(start, goal, tile, resolution) for tile in closed), default=inf)
-            if fraction <= 1.0:
-                return _just_before(route, begin + fraction * (end - begin), resolution)
+            entries = ((_entry(start, goal, tile, n), tile) for tile in closed)
+            for fraction, (column, row) in sorted(entry for entry in entries if entry[0] <= 1.0):
+                floor = tiles.floor_at(route.position(time := begin + fraction * (end - begin)))
+                if floor is tiles or not floor.is_free((column + 0.5) / n, (row + 0.5) / n):
+                    return _just_before(route, time, n)
     return None
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.clients.floor_cases import TIMES, slanted_bridge, steered_walks
 from tests.clients.world_scenarios import PUSHED, check_results
 
 CLIENTS = Path(__file__).parents[3] / "clients"
@@ -37,6 +38,17 @@ def test_the_library_produces_the_test_vectors(script: str, vectors: str) -> Non
     expected = json.loads((CLIENTS / vectors).read_text(encoding="utf-8"))
     actual = json.loads(run(script), parse_float=lambda text: pytest.approx(float(text), abs=1e-5))
     assert actual == expected
+
+
+def test_the_avatar_is_predicted_on_its_floor() -> None:
+    walks = steered_walks(tiles := slanted_bridge())
+    chunk = {"digest": tiles.describe()["digest"], **tiles.chunk(0, 0)}
+    given = {"map": tiles.describe(), "chunk": chunk, "times": TIMES, "walks": walks}
+    result = json.loads(run("floor_walks.mjs", json.dumps(given)))
+    assert result["click"] == {"x": 1, "y": 2, "elevation": 3}
+    for walk, positions in zip(walks, result["positions"], strict=True):
+        for (x, y, z), expected in zip(positions, walk["positions"], strict=True):
+            assert (x, z) == pytest.approx(expected[::2], abs=1e-4) and abs(y - expected[1]) < 0.3, walk
 
 
 def test_frames_carry_tiles_state_and_tracked_entities() -> None:

@@ -333,6 +333,10 @@ def test_an_earlier_server_is_joined_without_chunks(monkeypatch):
 
     async def run():
         async with entered():
-            assert [join.get("chunks") for join in gateway.requests("room.join")] == [True, None]
+            assert [(join.get("chunks"), join.get("floors")) for join in gateway.requests("room.join")] == [
+                (True, True),
+                (True, None),
+                (None, None),
+            ]
 
     asyncio.run(run())
