@@ -1243,15 +1243,16 @@ class Sheet {
   #levelOf(column, row) { return this.#levels.get(`${column} ${row}`); }
 
   isFree(column, row) {
-    if (this.#levelOf(column, row) === undefined) {
+    const key = `${column} ${row}`;
+    if (!this.#levels.has(key)) {
       const map = this.#map, around = [[column + 1, row], [column, row + 1], [column - 1, row], [column, row - 1]]
         .map(tile => [...tile, this.#levelOf(...tile)]).filter(tile => tile[2]);
       const [level, isFree] = map.ground(column, row, around[0]?.[2] ?? this.#last);
       const isLinked = ([i, j, other]) => abs(level - other) <= 50 + 175 / map.resolution
         && map.ground(i, j, level)[0] === other && map.ground(column, row, other)[0] === level;
-      this.#levels.set(`${column} ${row}`, isFree !== false && around.every(isLinked) ? this.#last = level : 0);
+      this.#levels.set(key, isFree !== false && around.every(isLinked) ? this.#last = level : 0);
     }
-    return !!this.#levelOf(column, row);
+    return !!this.#levels.get(key);
   }
 
   /** Returns a route over this sheet with its elevations, sampled a tile apart. */

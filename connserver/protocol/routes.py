@@ -117,7 +117,7 @@ class ElevatedRoute(Route):
 
     def __init__(self, numbers: Sequence[Any], data: bytes) -> None:
         super().__init__(numbers[:-1], data)
-        self._distances = [0.0, *(number / PRECISION for number in numbers[-1][1::2])]
+        self._distances: list[float] = [0.0, *(number / PRECISION for number in numbers[-1][1::2])]
         self._elevations: list[float] = [number / PRECISION for number in numbers[-1][::2]]
         self.origin = elevated(*self.origin, self._elevations[0])
         self.destination = elevated(*self.destination, self.elevation(self.end))

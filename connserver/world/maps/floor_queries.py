@@ -104,7 +104,7 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
     def from_scene(self, x: float, y: float, z: float) -> Point:
         return elevated(*super().from_scene(x, y, z), y)
 
-    def _pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:  # type: ignore[override]
+    def _pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:
         n = self.resolution
         rounded = [to_units(coordinate) * n / PRECISION for coordinate in points]
         corners = list(zip(rounded[::2], rounded[1::2], strict=True))
@@ -320,7 +320,7 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
         first, last = floors.locate(x0, y0, view._level), floors.locate(x1, y1, view.floor_at(goal)._level)
         if not (floors.is_free(first) and floors.is_free(last)):
             return None
-        path = find_path(floors, (x0, y0, first), (x1, y1, last), reach, built and built.load_window)
+        path = find_path(floors, (x0, y0, first), (x1, y1, last), reach, built.load_window if built else None)
         if path is not None and built is not None:
             built.use_path(path)
         return path and self._route_in_units(path)

@@ -10,6 +10,7 @@ var _heights := []  # of the figures above the visible ground
 
 func _initialize() -> void:
 	var arguments := OS.get_cmdline_user_args()
+	RenderingServer.render_loop_enabled = false  # without a GPU, drawing would slow down the game
 	_sample = load("res://hills/hills.tscn").instantiate()
 	_sample.user = "Ann"
 	_sample.get_node("Client").gateways = arguments.slice(0, 1)
@@ -46,13 +47,13 @@ func _initialize() -> void:
 
 	var below := Island.ground(Island.BRIDGE.x, Island.BRIDGE.z)
 	var other: ConnServerEntity = _sample.world.entities[ben.me.id]
-	ben.walk_to(Island.BRIDGE)
-	_sample.world.walk_to(below)
 	while other.scene_position.distance_to(Island.BRIDGE) > 0.4 or me.scene_position.distance_to(below) > 0.4:
-		await process_frame
+		ben.walk_to(Island.BRIDGE)  # again and again, because the troll can send them back to the start
+		_sample.world.walk_to(below)
+		await create_timer(0.5).timeout
 	var above := other.scene_position - me.scene_position
 	if arguments.size() > 1:
-		await RenderingServer.frame_post_draw
+		RenderingServer.force_draw()
 		root.get_texture().get_image().save_jpg(arguments[1], 0.85)
 	var names: Array = _sample.world.entities.values().map(func(each): return each.fields.name)
 	print(JSON.stringify({names = names, lowest = _heights.min(), highest = _heights.max(), above = above.y}))

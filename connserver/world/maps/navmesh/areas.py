@@ -10,7 +10,7 @@ import numpy as np
 
 from connserver.world.maps.floors import EDGE_REACH, Floors
 from connserver.world.maps.navmesh.surface import Mask
-from connserver.world.maps.objects import MapObject, is_area
+from connserver.world.maps.objects import MapObject, Shape, is_area
 from connserver.world.maps.scene import HEIGHT_STEPS, Marker, Scene
 
 
@@ -18,7 +18,7 @@ def to_object(number: int, marker: Marker, scene: Scene) -> MapObject:
     """Return the object of a marker, in units from the map's corner."""
     (x, _, z), width, depth = marker.at, float(marker.size[0]), float(marker.size[-1])
     bounds = x - scene.origin[0] - width / 2, z - scene.origin[2] - depth / 2, width, depth
-    shape = "rectangle" if width and depth else "point"
+    shape: Shape = "rectangle" if width and depth else "point"
     return MapObject(number, marker.name, marker.type, "markers", *bounds, marker.properties, shape)
 
 

@@ -30,7 +30,7 @@ def town(tiles, editable=False):
     class Rat(Entity):
         name: str = nearby("")
         roams: bool = False
-        home: tuple[float, float] = (0, 0)
+        home: tuple[float, float] = nearby((0, 0), fast=True)
 
         def think(self, ctx: Context) -> float:
             if self.roams:
@@ -179,6 +179,9 @@ def test_points_keep_their_floor(tmp_path, editable):
     world.advance(0.3)
     assert where(ann) == (8.5, 3, 3) and list(world.fields(dropped[0])["home"]) == [LEFT + 8.5, 3]
     assert [where(world.fields(rat)) for rat in dropped] == [(7.5, 3, 3), (8.9, 3, 3)]
+    game.run(ann, lambda me: me.emit("here", at=me.position))
+    world.advance(0.2)
+    assert [event.fields for event in ann.events()] == [{"at": [LEFT + 8.5, 3]}]
     assert game.run(ann, lambda me: me.position) == [LEFT + 8.5, 3]
     assert game.run(ann, lambda me: me.walk_to(me.spawn_position, speed=40))
     world.advance(2)
