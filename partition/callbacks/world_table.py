@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
 from msgspec import Struct, field
 
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, Projectile
+from connserver.world import Entity, Heading, Instance, Projectile
+from connserver.world.avatar import STEER
 from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
 from connserver.world.maps.chunks import OPAQUE, SOLID
 from partition.objects.kinds import Kind
@@ -139,6 +140,13 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
     def overhang(self) -> int:
         """How many tiles its largest kind extends beyond the tile of its position."""
         return max(max(kind.declared.size or (1,)) for kind in self.kinds) - 1
+
+    @property
+    def takes_headings(self) -> bool:
+        """Whether the avatar steers at any angle. An override with a plain `int` may expect -1, 0 or 1."""
+        steer = self.methods.get(STEER)
+        parameters = steer.signature.parameters if steer is not None else ()
+        return {each.name for each in parameters if each.annotation == Heading} >= {"dx", "dy"}
 
     @property
     def new_features(self) -> list[str]:
