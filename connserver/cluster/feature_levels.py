@@ -50,7 +50,8 @@ class FeatureLevel(IntEnum):
     of plugin versions, plugins above 32 MiB, paced, partial heartbeats, providers, and ranked matches. The
     cluster's clock came with this level, but its readings are sent at any level."""
     RETRIES = 8
-    """Repeating and borrowing timers, and room hooks that are stored until they can run."""
+    """Repeating and borrowing timers, room hooks that are stored until they can run, the owners of instances,
+    and steering at any angle."""
 
 
 KNOWN: Final = max(FeatureLevel)
