@@ -81,5 +81,6 @@ class Instance(Object):
         if self.owner == missing:
             self.owner = former
 
-    def _cs_export(self, ctx: Context) -> dict[str, Any]:
-        return running.get().entities.export_instance(self)
+    def _cs_export(self, ctx: Context, owner: Ref[Object]) -> dict[str, Any] | None:
+        """Return None if a transfer has overtaken the export."""
+        return running.get().entities.export_instance(self) if self.owner == owner else None

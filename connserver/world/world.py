@@ -34,6 +34,7 @@ from connserver.world.declarations import (
     WorldDeclaration,
 )
 from connserver.world.entity import Entity, create_entity
+from connserver.world.fields import Visible
 from connserver.world.instance import Instance
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.maps.tile_ids import SAME_IDS
@@ -156,7 +157,10 @@ class World(Generic[S]):
         return _state_ref(self._plugin, self._declared)
 
     def _no_state(self) -> AttributeError:
-        return AttributeError(f"world {self.name} has no state; pass a subclass of WorldState as state=…")
+        return AttributeError(
+            f"world {self.name} has no state; pass a subclass of WorldState as state=…, or read the state of "
+            "an instance with Instance.of(entity)"
+        )
 
     def entity(
         self,
@@ -265,6 +269,8 @@ class World(Generic[S]):
         def declare(cls: type[N]) -> type[N]:
             if not (isinstance(cls, type) and issubclass(cls, Instance)) or issubclass(cls, Entity):
                 source.refuse(f"instance {name}: write class {getattr(cls, '__name__', 'X')}(Instance)")
+            if visible := [field for field, value in vars(cls).items() if isinstance(value, Visible)]:
+                source.refuse(f"instance {name}: it is no entity, so declare {visible[0]} with `shared`")
             cls.DECLARATION = declared
             self._plugin.newest_features.append(f"the instances of the map {map} have a state")
             return self._plugin.kind(name, schema=schema, undo=undo, fixed={"instance of": declared})(cls)
@@ -437,7 +443,7 @@ class World(Generic[S]):
             export = {avatar.DECLARATION.name: ctx.call(oid, avatar._export)} if oid else {}
             for cls, name in entities.owned_instances(self.name, me):
                 export[f"{cls.DECLARATION.map}/{name}"] = ctx.call(
-                    ctx.objects.named(cls, name), cls._cs_export
+                    ctx.objects.named(cls, name), cls._cs_export, owner=me.ref
                 )
             return export
 

@@ -231,8 +231,9 @@ def _add_internal_methods(
 
 
 def _check_hook(attribute: str, signature: Signature, label: str, source: SourceLine) -> None:
-    allowed = ["purpose"] if attribute == "on_arrive" else []
-    if signature.takes_result or [parameter.name for parameter in signature.parameters] not in ([], allowed):
+    allowed = [("purpose", str)] if attribute == "on_arrive" else []
+    parameters = [(parameter.name, parameter.annotation) for parameter in signature.parameters]
+    if signature.takes_result or parameters not in ([], allowed):
         other = ' or (self, ctx, purpose: str = "")' if allowed else ""
         source.refuse(f"{label}: its parameters must be (self, ctx){other}")
 

@@ -31,7 +31,7 @@ from partition.features.core import Core
 from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.entries import Entry
 from partition.features.worlds.instances import Instances
-from partition.features.worlds.layout import region_at, region_named, zone_address
+from partition.features.worlds.layout import is_instance, region_at, region_named, zone_address
 from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.features.worlds.terrain.trails import RECENT_S
@@ -41,9 +41,6 @@ from partition.kernel.signals import Signal
 from partition.messages.operations import ObjectDeleted
 from partition.messages.world_operations import Handover, TimerInTransit
 from partition.objects.conversion import TransientValues
-
-IN_TRANSIT_S = 1.0
-"""An avatar that `on_join` has teleported into a new instance arrives within this time."""
 
 _pack = reusable_packer()
 
@@ -251,10 +248,14 @@ class Homes:
         assert handover.data is not None
         body = handover.body
         fields, transients = msgpack.unpackb(handover.data), msgpack.unpackb(handover.transients)
-        if handover.zone:
+        is_turned_away, was_parked = False, not fields["zone"]
+        if handover.user and is_instance(handover.zone):
+            left_at = read_route(transients["route"]).start
+            is_turned_away = self._instances.turns_away(handover.zone, left_at, was_parked=was_parked)
+            if was_parked and self._instances.was_reset(handover.zone, left_at):
+                transients |= self._restart_in_new_instance(handover)
+        if handover.zone and not is_turned_away:
             self._instances.note_arrival(handover.zone)
-            if handover.user and not fields["zone"]:
-                transients |= self._restart_in_new_instance(handover, read_route(transients["route"]).start)
         fields |= {"zone": handover.zone, "epoch": handover.epoch}
         self._objects.place(Image(body, handover.kind, handover.schema, _pack(fields)))
         if handover.loan is not None:
@@ -277,24 +278,17 @@ class Homes:
                     body, handover.user, handover.zone, handover.controller, self._turn.world_time
                 )
                 self._objects.put(player_id(body), player)
-            self._index_arrival(handover)
+            if is_turned_away and (avatar := self._zones.read(body)) is not None:
+                self._send_to_start(avatar)
+            else:
+                self._index_arrival(handover)
         self._record_cause()
 
-    def _restart_in_new_instance(self, handover: Handover, parked_at: float) -> dict[str, Any]:
-        """Move an avatar to the start if its instance was reset while it was parked, or it could skip a
-        dungeon.
-        """
+    def _restart_in_new_instance(self, handover: Handover) -> dict[str, Any]:
+        """Move an avatar to the start of an instance that was reset, or it could skip a dungeon."""
         world = self._dispatcher.plugins.worlds.get(handover.world)
         region = region_named(world.declared, handover.zone) if world is not None else None
-        if (
-            world is None
-            or region is None
-            or not parked_at + IN_TRANSIT_S
-            < self._instances.created_at(handover.zone)
-            <= self._turn.world_time
-        ):
-            return {}
-        return self._at_start(world.declared, region.place)
+        return {} if world is None or region is None else self._at_start(world.declared, region.place)
 
     def _at_start(self, world: WorldDeclaration, place: str) -> dict[str, Any]:
         """Return the transient fields that put an entity at the start of a place."""

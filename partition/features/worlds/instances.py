@@ -4,7 +4,7 @@ An instance has a `StoredInstance` from its first entity or state object until i
 copies the `owner` of the state, so retention and erasure do not depend on the plugin that is running.
 
 Invariant: the partition of an instance's `holder` has an `Ownership`, or a message to store one is on its
-way. A user who is deleted before it arrives is not made the owner.
+way. If that finds the user deleted, the instance is deleted too.
 """
 
 from __future__ import annotations
@@ -40,6 +40,15 @@ from partition.objects.kinds import USER
 CLEARED: Final = "instance end"
 """The cause of the deletions in the history."""
 
+REMEMBERED_S: Final = 60.0
+"""How long a deletion applies to the owners and visitors that were already on their way."""
+
+ROUNDING_S: Final = 0.001
+"""Of the start of a route."""
+
+IN_TRANSIT_S: Final = 1.0
+"""An avatar that `on_join` has teleported into a new instance arrives within this time."""
+
 _seeded_reference = re.compile("([0-9a-f]{16})#").match
 
 
@@ -54,6 +63,8 @@ class Instances:
 
         A failover or a reload starts the wait again.
         """
+        self._deletions: OrderedDict[int | str, tuple[float, Caller]] = OrderedDict()
+        """When and by whom users, and the zones of their instances, have recently been deleted."""
         self._zones = zones
         self._spawner = spawner
         self._dispatcher = core.dispatcher
@@ -122,10 +133,25 @@ class Instances:
                 instances[zone] = self._turn.world_time
                 instances.move_to_end(zone)
 
-    def created_at(self, zone: str) -> float:
-        """Return when an instance was created or last cleared, or 0 for another zone."""
-        stored = self._read(zone) if is_instance(zone) else None
-        return 0.0 if stored is None else stored.created_at
+    def was_reset(self, zone: str, parked_at: float) -> bool:
+        """Whether an instance has been cleared since an avatar went offline in it."""
+        if not is_instance(zone):
+            return False
+        stored, now = self._read(zone), self._turn.world_time
+        return parked_at + IN_TRANSIT_S < (now if stored is None else stored.created_at) <= now
+
+    def turns_away(self, zone: str, left_at: float, *, was_parked: bool) -> bool:
+        """Whether an arriving avatar was bound for a home that is gone. Its successor can be a stranger's."""
+        if zone in self._deletions and left_at + ROUNDING_S < self._deletions[zone][0]:
+            return True
+        return was_parked and self._kind_of(zone) is not None and self.was_reset(zone, left_at)
+
+    def _note_deletion(self, subject: int | str, caller: Caller) -> None:
+        now, deletions = self._turn.world_time, self._deletions
+        deletions[subject] = now, caller
+        deletions.move_to_end(subject)
+        while next(iter(deletions.values()))[0] < now - REMEMBERED_S:
+            deletions.popitem(last=False)
 
     # --- state objects ---
 
@@ -174,7 +200,15 @@ class Instances:
             if oid in self._store:
                 self._objects.delete(oid, Ownership.KIND)
         elif owner and not ((name := self._dispatcher.user_name(owner)) and named_id(USER, name) == owner):
-            self._router.send(zone_address(change.zone), OwnerMissing(change.zone, owner, change.former))
+            # A transaction can still borrow the avatar of a deleted user, and must not be half undone.
+            deleted_at, caller = self._deletions.get(owner, (-inf, None))
+            is_recent = deleted_at >= self._turn.world_time - REMEMBERED_S
+            answer = (
+                ClearZone(change.zone, owner, caller)
+                if is_recent
+                else OwnerMissing(change.zone, owner, change.former)
+            )
+            self._router.send(zone_address(change.zone), answer)
         else:
             self._objects.put(oid, Ownership(change.holder, change.zone, is_owner=bool(owner)))
 
@@ -184,7 +218,7 @@ class Instances:
             return
         self._dispatcher.report(
             f"the instance {missing.zone} keeps its former owner, because {format_oid(missing.owner)} is not "
-            "a user or has just been deleted; assign a user to `owner`, such as an avatar's `user`"
+            "a user; assign a user to `owner`, such as an avatar's `user`"
         )
         # Without an owner in between, two deleted users would be each other's former owner forever.
         self._update(stored, replace(stored, owner=0))
@@ -195,6 +229,7 @@ class Instances:
     def _request_deletions(
         self, effect: ClearInstancesOf, caller: Caller, request: PendingRequest | None
     ) -> None:
+        self._note_deletion(effect.user, caller)
         avatar = avatar_id(effect.world, effect.user)
         zones = [f"{effect.world}:{place}" for place in effect.places]
         for oid, ownership in ownerships(self._objects, avatar):
@@ -256,6 +291,8 @@ class Instances:
             if stored.state in self._store:
                 self._outcomes.apply(self._dispatcher.admin_delete(stored.state, caller, CLEARED), caller)
         self._end_wait(name)
+        if clear.deleted_user:
+            self._note_deletion(name, caller)
         for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
             outcome = self._dispatcher.admin_delete(entry.body, caller, CLEARED)
             self._outcomes.apply(outcome, caller)

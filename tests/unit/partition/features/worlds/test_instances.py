@@ -1,6 +1,6 @@
 """Instances with a state and an owner: retention, transfer, export and erasure."""
 
-from functools import cache
+from functools import cache, partial
 from math import inf
 
 import pytest
@@ -64,6 +64,10 @@ def game(ground=1, has_state=True, kept_s=KEPT_S, size=40):
             if farm := Farm.of(self):
                 farm.eggs, farm.title, self.eggs = farm.eggs + 1, title, self.eggs - 1
             return farm is not None
+
+        @method("land.enter")
+        def enter(self, ctx: Context, farm: Farm if has_state else Sign) -> None:
+            self.teleport(map="farm", instance=farm.named)
 
         @method("land.reach")
         def reach(self, ctx: Context, sign: Sign) -> list[bool]:
@@ -184,6 +188,34 @@ def test_erasure_follows_a_transfer_whatever_the_name(world):
     assert is_gone(world)
 
 
+def test_a_transfer_to_a_user_who_has_just_been_deleted_deletes_the_instance(world):
+    ann, bob = Player(world, "ann").settle("acre"), Player(world, "bob")
+    bob.do("me.delete")
+    ann.do("game.give", farm=farm(world)["id"], to=bob.user)
+    assert is_gone(world)
+
+
+def test_an_offline_visitor_does_not_wake_up_in_the_next_owners_home(world):
+    ann, bob = Player(world, "ann").settle("acre"), Player(world, "bob").visit("acre")
+    bob.view.leave()
+    world.advance(3)
+    ann.do("me.delete")
+    world.restart(0)
+    Player(world, "eve").settle("acre")
+    assert bob.client.world("land").map == "town"
+
+
+@pytest.mark.slow
+def test_a_visitor_who_enters_during_the_deletion_is_turned_away():
+    for seed in range(8):
+        world = assembled_world([game()], 4, seed=seed, delay_s=0.05)
+        ann, bob = Player(world, "ann").settle("acre"), Player(world, "bob")
+        enter = partial(bob.view.call, "land.enter", farm=farm(world)["id"])
+        world.together(enter, partial(ann.client.call, "me.delete"))
+        world.advance(2)
+        assert (world.fields(bob.id)["map"], is_gone(world)) == ("town", True), seed
+
+
 def test_an_owner_who_is_no_user_is_refused_afterwards():
     world = assembled_world([game()], 2)
     ann = Player(world, "ann").settle("acre")
@@ -287,6 +319,10 @@ def test_a_large_instance_keeps_the_chunks_that_players_have_seen():
         ("@plugin.kind('farm')\nclass Farm(Instance): pass", "declare an Instance with @world.instance"),
         ("@land.instance('farm')\nclass Farm(Object): pass", r"write class Farm\(Instance\)"),
         ("@land.instance('farm')\nclass Farm(Instance): owner: str = ''", "inherits the field `owner`"),
+        (
+            "@land.instance('farm')\nclass Farm(Instance): level: int = nearby(0)",
+            "declare level with `shared`",
+        ),
         ("@land.instance('farm')\nclass Farm(Instance): level: int", "'level' needs a default"),
         (
             "@land.instance('farm')\nclass Farm(Instance): day: int = shared(0)",
