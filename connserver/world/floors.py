@@ -15,15 +15,15 @@ from connserver.world.places import Point, destination
 
 if TYPE_CHECKING:
     from connserver.world.entity import Entity
-    from connserver.world.maps.floor_queries import FloorMap
+    from connserver.world.maps.floor_queries import FloorQueries
 
 SPAWN_ELEVATION: Final = "cs_spawn_elevation"
 """Only the kinds of such worlds have this stored field, so other worlds do not pay for it."""
 
 
-def floors_of(tiles: TileMap) -> FloorMap | None:
+def floors_of(tiles: TileMap) -> FloorQueries | None:
     """Return a map if it has floors."""
-    return cast("FloorMap", tiles) if tiles.contents.floors else None
+    return cast("FloorQueries", tiles) if tiles.contents.floors else None
 
 
 def on_floor_of(origin: Point, point: Point) -> Point:

@@ -1,4 +1,4 @@
-"""The world libraries of release 0.4.0 with today's server, and today's with that release's server."""
+"""The world libraries of releases with today's server, and today's with the servers of releases."""
 
 import shutil
 import subprocess
@@ -11,6 +11,7 @@ import pytest
 from tests.compatibility.releases import Release
 from tests.support.cluster import PATIENT, new_cluster
 from tests.support.commits import ROOT
+from tests.support.meshes import HOUSE, obj_text
 
 NODE = shutil.which("node")
 
@@ -56,7 +57,7 @@ const show = () => console.log(String.fromCharCode(world.map.tile(0, 0, 0)));
 world.on("chunk", show);
 if (world.map.tile(0, 0, 0)) show();
 console.log(await new Promise(resolve => world.on("left", resolve)));
-await client.world("yard").catch(error => console.log(error.reason));
+await client.world("yard").catch(error => console.log(error.reason ?? String(error)));
 """
 
 
@@ -114,7 +115,24 @@ def test_released_libraries_play_until_the_world_becomes_editable(cluster, start
     assert all("~\n" in output for output in current)
 
 
-def test_todays_libraries_play_on_a_released_server(cluster, start_players):
-    cluster.environment = Release.shared("0.4.0").environment
+def test_released_libraries_play_on_a_3d_map_until_it_has_floors(cluster, start_players, tmp_path):
+    level = 'load(__file__[:-7] + "level.obj", markers=[Marker("start", (1, 0, 1))])'
+    game = GAME.replace('from_text("#....")', level).replace("Avatar, TileMap", "Avatar, Marker, TileMap")
+    (tmp_path / "main.py").write_text(game)
+    (tmp_path / "level.obj").write_text(obj_text(*HOUSE[:3]))
+    cluster.up()
+    released, current = [*start_players(Release.shared("0.5.0").folder, "old")], [*start_players(ROOT, "new")]
+    assert all("d\n" in output for output in released + current), "the first tile has the height 100"
+    # The lowest ground is now another, so the new first tile has the height 200.
+    (tmp_path / "level.obj").write_text(obj_text(*HOUSE, [(0, -1, 12), (1, -1, 12), (1, -1, 13)]))
+    cluster.ask("plugin", "reload", "yard")
+    for output in released:
+        assert "outdated\n" in output and "floors above each other" in output.readline()
+    assert all(f"{chr(200)}\n" in output for output in current)
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def test_todays_libraries_play_on_a_released_server(cluster, start_players, release):
+    cluster.environment = Release.shared(release).environment
     cluster.up()
     assert [output.readline() for output in start_players(ROOT, "new")] == ["#\n"] * 2

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from math import dist, floor, inf, isfinite
 from mmap import mmap
-from typing import Any, Final, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.routes import PRECISION, pack_elevated_route, to_units
@@ -14,12 +14,17 @@ from connserver.world.maps.detours import DETOUR_REACH
 from connserver.world.maps.floor_lines import Sheet, first_opaque, profile
 from connserver.world.maps.floor_paths import Waypoint, find_path, free_points, is_pocket
 from connserver.world.maps.floors import MIN_HEADROOM, NONE, Floors, crossings
-from connserver.world.maps.grid import MAX_POCKETS, MAX_SEARCH_TILES, POCKET_TILES, TOUCH
+from connserver.world.maps.grid import MAX_POCKETS, MAX_SEARCH_TILES, POCKET_TILES, TOUCH, WAY_OUT_TILES
 from connserver.world.maps.objects import MapObject, Point
 from connserver.world.maps.scene import FLOOR_LAYERS, HEIGHT_STEPS, Scene, ScenePoint
 from connserver.world.maps.scene_queries import SceneQueries
 from connserver.world.maps.sliding import heading_reach, slide_on
-from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap
+
+if TYPE_CHECKING:
+    from connserver.world.maps.tile_map import SceneMap as _Base
+    from connserver.world.maps.tile_map import TileMap
+else:
+    _Base = SceneQueries  # `floor_map_class` adds the rest
 
 MAX_POCKET_POINTS: Final = MAX_POCKETS * POCKET_TILES
 
@@ -47,7 +52,7 @@ class BuiltTiles(Protocol):
         """Load those chunks of a rectangle that are available."""
 
 
-class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the final attributes itself
+class FloorQueries(_Base):
     """A 3D map with floors. Without an elevation, it refers to the lowest ground of each tile."""
 
     def __init__(self, grid: TileMap, scene: Scene, floors: Floors, built: BuiltTiles | None = None) -> None:

@@ -15,6 +15,7 @@ MAX_SEARCH_TILES: Final = 256
 POCKET_TILES: Final = 8
 """Enclosed free tiles up to this number are a gap between obstacles, and not a room."""
 MAX_POCKETS: Final = 32
+WAY_OUT_TILES: Final = 32
 
 Tile = tuple[int, int]
 """A column and a row."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import deepcopy
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from hashlib import sha256
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
 
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
@@ -18,7 +18,7 @@ from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, check_size
 from connserver.world.maps.extra import import_libraries
-from connserver.world.maps.grid import Grid
+from connserver.world.maps.grid import WAY_OUT_TILES, Grid
 from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject, Point, Properties
 from connserver.world.maps.rays import cast_ray
@@ -26,10 +26,12 @@ from connserver.world.maps.scene import Marker
 from connserver.world.maps.scene_queries import SceneQueries
 from connserver.world.maps.sliding import slide
 
+if TYPE_CHECKING:
+    from connserver.world.maps.floor_queries import FloorQueries
+
 K = TypeVar("K", bound=Object)
 
 CACHED_CHUNKS: Final = 256
-WAY_OUT_TILES: Final = 32
 MESH_SUFFIXES: Final = (".tres", ".tscn", ".res", ".scn", ".obj")
 """Godot's binary formats are included so that their error says how to convert them."""
 
@@ -315,13 +317,19 @@ class SceneMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
     """A 3D map."""
 
 
+@cache
+def floor_map_class() -> type[FloorQueries]:
+    """Like `SceneMap`, for a map with floors. Its queries need the `world` extra."""
+    from connserver.world.maps.floor_queries import FloorQueries
+
+    return type("FloorMap", (FloorQueries, TileMap), {})
+
+
 def in_units(grid: TileMap) -> TileMap:
     """Return the map that takes the positions of entities, for one that works in tiles."""
     scene, floors = grid.contents.scene, grid.contents.floors
     if scene and floors:
-        from connserver.world.maps.floor_queries import FloorMap
-
-        return FloorMap(grid, scene, floors)
+        return floor_map_class()(grid, scene, floors)
     return SceneMap(grid, scene) if scene else grid
 
 

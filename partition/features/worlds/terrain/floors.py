@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from mmap import mmap
 from typing import TYPE_CHECKING
 
-from connserver.world.maps.floor_queries import FloorMap
 from connserver.world.maps.grid import MAX_SEARCH_TILES
+from connserver.world.maps.tile_map import floor_map_class
 from connserver.world.places import Point
 from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.terrain.terrain import Terrain
@@ -24,7 +24,7 @@ class FloorTerrain(Terrain):
     def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
         super().__init__(terrains, world, place)
         assert self.contents.scene and self.contents.floors
-        self.in_units = self._map = FloorMap(self, self.contents.scene, self.contents.floors, self)
+        self.in_units = self._map = floor_map_class()(self, self.contents.scene, self.contents.floors, self)
 
     @property
     def flags(self) -> bytearray | mmap:

@@ -35,9 +35,9 @@ from connserver.world.maps.chunks import (
     read_blockers,
 )
 from connserver.world.maps.detours import DETOUR_REACH
-from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
+from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, WAY_OUT_TILES, Grid
 from connserver.world.maps.sliding import heading_reach
-from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap, in_tiles, in_units
+from connserver.world.maps.tile_map import TileMap, in_tiles, in_units
 from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.terrain.replicas import ChunkData
 

@@ -21,6 +21,7 @@ from partition.features.worlds.layout import region_at
 from partition.features.worlds.records import record_id
 from partition.features.worlds.terrain.blockers import BlockerReports
 from partition.features.worlds.terrain.draft import TileDraft
+from partition.features.worlds.terrain.floors import FloorTerrain
 from partition.features.worlds.terrain.generation import Generation
 from partition.features.worlds.terrain.keeping import ChunkKeeper
 from partition.features.worlds.terrain.replicas import Replicas
@@ -79,11 +80,7 @@ class Terrains:
         return self.loaded.get(key) or self.loaded.setdefault(key, self._create(world, place))
 
     def _create(self, world: WorldKind, place: str) -> Terrain:
-        if not world.declared.map_of(place).contents.floors:
-            return Terrain(self, world, place)
-        from partition.features.worlds.terrain.floors import FloorTerrain  # which needs the `world` extra
-
-        return FloorTerrain(self, world, place)
+        return (FloorTerrain if world.declared.map_of(place).contents.floors else Terrain)(self, world, place)
 
     def open(self, context: RunContext, world: str, place: str) -> Terrain:
         """Return a terrain for a handler, which can then change it."""

@@ -327,6 +327,23 @@ def test_frames_carry_tiles_state_and_tracked_entities(monkeypatch):
     check_results([results[1:]], {"pushed": PUSHED})
 
 
+@pytest.mark.parametrize("floors", [0, 2])
+def test_elevations_are_read_and_sent_only_with_floors(monkeypatch, floors):
+    gateway, route = Gateway(monkeypatch), [(99 + VECTORS["offset"]) * 1000, 400, 100, 100, 900, 100]
+    scene = {"origin": [0, -1, 0], "resolution": 2} | ({"floors": floors} if floors else {})
+    gateway.first = whole(
+        {"self": [0, [*route, [0, 200, 0, 600, 300]] if floors else route, "Ann"]}, scene=scene
+    )
+
+    async def run():
+        async with entered() as (_, world):
+            assert world.me.elevation == (1.5 if floors else None)
+            world.walk_to(1, 2, 3)
+            assert gateway.take_inputs()[-1][3] == {"x": 1, "y": 2} | ({"elevation": 3} if floors else {})
+
+    asyncio.run(run())
+
+
 def test_an_earlier_server_is_joined_without_chunks(monkeypatch):
     gateway = Gateway(monkeypatch)
     gateway.knows_chunks = False

@@ -115,7 +115,7 @@ def test_a_click_leads_upstairs_across_a_border_and_a_failover(tmp_path, editabl
 
 @either_kind
 def test_steering_leads_under_a_bridge_and_up_its_ramp(tmp_path, editable):
-    game, world, ann = start(tmp_path, BRIDGE, editable, start=(6, 0, 5))
+    _, world, ann = start(tmp_path, BRIDGE, editable, start=(6, 0, 5))
     steps = (
         ((1, 0), 2, (14, 0, 5)),
         ((-1, 0), 3, (2, 0, 5)),
@@ -209,9 +209,9 @@ def test_areas_are_entered_on_their_floor(tmp_path):
     ann.walk_to(LEFT + 5, 3)
     world.advance(2)
     assert game.log == []
-    place(game, ann, 19, 0, 1)
+    place(game, ann, 12, 0, 1)
     ann.walk_to(LEFT + 27, 1, 3)
-    world.advance(2.5)
+    world.advance(4)
     assert game.log == ["+stairs", "-stairs"]
     ann.walk_to(LEFT + 5, 3, 3)
     world.advance(9)
