@@ -1728,7 +1728,7 @@ export class World {
 
   walkTo(x, y, elevation) {
     this.#inputs.release();
-    return this.input(WALK, this.map.floors && elevation !== undefined ? { x, y, elevation } : { x, y });
+    return this.input(WALK, this.map.floors && elevation != null ? { x, y, elevation } : { x, y });
   }
 
   input(method, args = {}) {
@@ -2096,7 +2096,10 @@ export class Client extends Shares {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
       // Servers of earlier releases refuse the newer arguments.
-      const retry = fields => error => error.error === "bad_argument" ? this.join(name, fields) : Promise.reject(error);
+      const retry = fields => error => {
+        if (error.error !== "bad_argument") throw error;  // not Promise.reject, which scripts/minify would rename
+        return this.join(name, fields);
+      };
       const room = await this.join(name, { chunks, floors: true }).catch(retry({ chunks })).catch(retry());
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });

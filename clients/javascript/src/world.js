@@ -85,7 +85,7 @@ export class World {
 
   walkTo(x, y, elevation) {
     this.#inputs.release();
-    return this.input(WALK, this.map.floors && elevation !== undefined ? { x, y, elevation } : { x, y });
+    return this.input(WALK, this.map.floors && elevation != null ? { x, y, elevation } : { x, y });
   }
 
   input(method, args = {}) {

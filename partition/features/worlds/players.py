@@ -17,7 +17,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import Refused
+from connserver.errors import ClientError, Refused
 from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
@@ -134,11 +134,13 @@ class Players:
         if self._dispatcher.level < FeatureLevel.INPUTS:
             raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
         if unsupported := world.unsupported_features(chunks, floors):
-            raise Refused(
-                OUTDATED,
+            reason = (
                 f"world {world.name} uses {', '.join(unsupported)}, which this client does not "
-                "support; update its ConnServer library, and join with its method for worlds",
+                "support; update its ConnServer library, and join with its method for worlds"
             )
+            # The libraries of 0.5.0 then join again without `chunks`. The minified JavaScript one can report
+            # only the refusal of that second join.
+            raise Refused(OUTDATED, reason) if chunks is None else ClientError("bad_argument", reason)
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)
         number = claim.number if claim is not None else 0

@@ -283,6 +283,13 @@ test("rooms and worlds are not confused", async () => {
   await peer.close();
 });
 
+test("a refused join has the server's reason", async () => {
+  const peer = await connect(), joining = peer.client.world("realm");
+  peer.receive({ msg: "room.join", id: requests(peer, "room.join")[0].id, status: 1, error: "refused", reason: "banned" });
+  await assert.rejects(joining, { reason: "banned" });
+  await peer.close();
+});
+
 test("an earlier server is joined without chunks", async () => {
   const peer = await connect(), joining = peer.client.world("realm", { chunks: false });
   const reply = fields => peer.receive({ msg: "room.join", id: requests(peer, "room.join").at(-1).id, ...fields });

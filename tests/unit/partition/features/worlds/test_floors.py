@@ -8,7 +8,7 @@ import pytest
 
 from connserver import Context, Plugin, method
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClientError, PluginLoadError
+from connserver.errors import PluginLoadError
 from connserver.protocol.routes import read_route
 from connserver.testing import TestWorld
 from connserver.world import Avatar, Entity, MapObject, Marker, Projectile, TileMap, World, nearby
@@ -329,11 +329,11 @@ def test_a_released_client_is_refused_or_told_to_leave(tmp_path):
     old.join("town", chunks=True)
     world.use([town(level(tmp_path)).plugin])
     assert [event["reason"] for event in old.events() if event["msg"] == "room.left"] == ["outdated"]
-    with pytest.raises(
-        ClientError, match="uses floors above each other, which this client does not support"
-    ) as error:
-        old.join("town", chunks=True)
-    assert error.value.code == "outdated"
+    replies = [old.call("room.join", room="town", **fields) for fields in ({"chunks": True}, {})]
+    assert [replies[0]["error"], replies[1]["code"]] == ["bad_argument", "outdated"], (
+        "as its library falls back"
+    )
+    assert all("floors above each other, which this client does not" in reply["reason"] for reply in replies)
 
 
 def test_floors_wait_for_the_end_of_an_upgrade(tmp_path):
