@@ -163,7 +163,7 @@ class Group:
         )
         self.secrets = PluginSecrets(core.objects, core.first_partition, host.decrypt)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
-        self.undos = Undos(core, self.worlds.zones)
+        self.undos = Undos(core, self.worlds.zones, self.recall)
         self.client_calls = ClientCalls(self)
         self.http = HttpRequests(self, self._http_answers)
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)

@@ -5,14 +5,17 @@ The caller keeps the plan between them, so the console does not serve them as th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.operations import Effect, Name, Text, operation
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.times import parse_past_time
+from connserver.cluster.admin_api.worlds import DescribeArea
+from connserver.protocol.ids import parse_oid
 
 if TYPE_CHECKING:
     from connserver.admin.history.plan import Plan
@@ -29,14 +32,36 @@ def prepare_undo(
     include_protected: bool = False,
     counters: Sequence[Name] = (),
     write_off: bool = False,
+    area: Name | None = None,
+    world: Text = "",
+    map: Text = "",
+    instance: Text = "",
+    spared: Sequence[Name] = (),
 ) -> Plan:
-    """Plan to undo a user's actions since a time, or a single action. See `cs-cluster undo --help`."""
+    """Plan to undo a user's actions or an area's changes since a time, or a single action.
+
+    See `cs-cluster undo --help`. `spared` are the entities among the IDs of `--except`.
+    """
+    from connserver.admin.history.area import plan_area
     from connserver.admin.history.plan import Options
     from connserver.admin.history.selection import plan_action, plan_user
 
     options = Options(
-        frozenset(excluded), include_payments, include_protected, frozenset(counters), write_off
+        frozenset(excluded),
+        include_payments,
+        include_protected,
+        frozenset(counters),
+        write_off,
+        spared=frozenset(parse_oid(oid) for oid in spared),
     )
+    if area is not None:
+        if since is None or user or action or excluded or counters or write_off:
+            raise ValueError("an area needs `since`, and takes no user, action, counter or write-off")
+        request = DescribeArea(group=0, world=world, map=map, instance=instance, corners=parse_area(area))
+        with admin.retrying() as retrying:
+            return plan_area(retrying, request, parse_past_time(since), options)
+    if world or map or instance or spared:
+        raise ValueError("a world, a map, an instance and spared entities need an `area`")
     if user is not None and since is not None and action is None:
         start = parse_past_time(since)
         with admin.retrying() as retrying:
@@ -45,7 +70,20 @@ def prepare_undo(
         action_id = UUID(action)
         with admin.retrying() as retrying:
             return plan_action(retrying, action_id, options)
-    raise ValueError("specify either `user` and `since`, or `action`")
+    raise ValueError("specify `user` and `since`, `area` and `since`, or `action`")
+
+
+def parse_area(text: str) -> tuple[int, int, int, int] | None:
+    """Parse two opposite corners, or return None for `all`. Raises ValueError."""
+    if text == "all":
+        return None
+    if not re.fullmatch(r"(?:\s*-?[0-9]{1,9}\s*,){3}\s*-?[0-9]{1,9}\s*", text):
+        raise ValueError(
+            f"{text!r:.80} is not an area; write two opposite corners in whole numbers, such as "
+            "480,490,510,505, or `all`"
+        )
+    x0, y0, x1, y1 = (int(number) for number in text.split(","))
+    return x0, y0, x1, y1
 
 
 @operation("undo.run", OPERATOR, Effect.DISRUPTS, in_console=False)

@@ -1,7 +1,8 @@
-"""`cs-cluster undo`: reverts what a user has done, and what others have done to that user."""
+"""`cs-cluster undo`: reverts what a user has done, or restores an area of a world."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final, TypeVar
 from uuid import UUID
@@ -10,11 +11,12 @@ import click
 
 from connserver.admin.operations import audited
 from connserver.admin.times import format_time
-from connserver.admin.undo import prepare_undo, run_undo
+from connserver.admin.undo import parse_area, prepare_undo, run_undo
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.history import print_changes
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.cli.screen import as_typed
 from connserver.cli.time_options import PastTime
 from connserver.cli.user_argument import choose_user, login_option
 from connserver.util.quantities import counted
@@ -28,7 +30,7 @@ T = TypeVar("T")
 MAX_ROWS: Final = 100
 OBJECT_COLUMNS: Final[list[Column[PlannedChange]]] = [
     ("object", lambda change: change.object),
-    ("change", lambda change: change.what),
+    ("change", lambda change: "; ".join(filter(None, (change.what, change.remark)))),
 ]
 KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
     ("time (UTC)", lambda kept: format_time(kept.changes[0].at)),
@@ -39,14 +41,37 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
 ]
 
 
+class _ActionOrEntity(click.ParamType):
+    name = "id"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> UUID | str:
+        """Return the ID of an action as a UUID, and that of an entity as it is."""
+        return value if re.fullmatch("[0-9a-f]{16}", value) else click.UUID.convert(value, param, ctx)
+
+
 @click.command("undo")
 @click.option("--user", metavar="NAME", help="Undo the actions of this user.")
-@click.option("--since", type=PastTime(), help="With --user: undo the actions that started after this time.")
+@click.option(
+    "--area",
+    metavar="X1,Y1,X2,Y2",
+    help="Restore the tiles and entities from one corner to the other, or on `all` of the map.",
+)
+@click.option("--since", type=PastTime(), help="With --user or --area: undo what began after this time.")
+@click.option("--world", default="", metavar="NAME", help="With --area: its world, if there are several.")
+@click.option(
+    "--map", "map_name", default="", metavar="NAME", help="With --area: its map. [default: the first]"
+)
+@click.option("--instance", default="", metavar="NAME", help="With --area: its instance of the map.")
 @click.option(
     "--action", type=click.UUID, metavar="ID", help="Undo a single action, which can itself be an undo."
 )
 @click.option(
-    "--except", "excluded", type=click.UUID, multiple=True, metavar="ID", help="Keep this action. Repeatable."
+    "--except",
+    "excluded",
+    type=_ActionOrEntity(),
+    multiple=True,
+    metavar="ID",
+    help="Keep this action, or with --area this entity. Repeatable.",
 )
 @click.option(
     "--include-payments", is_flag=True, help="Also undo payments, after a refund that the game ignores."
@@ -66,7 +91,7 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
 @click.option(
     "--write-off",
     is_flag=True,
-    help="Restore what the user took even if they no longer have it. This can duplicate items.",
+    help="Restore what the user took even if it is gone or partly rebuilt. This can duplicate items.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without making them.")
@@ -76,9 +101,13 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
 def undo_command(
     context: click.Context,
     user: str | None,
+    area: str | None,
     since: str | None,
+    world: str,
+    map_name: str,
+    instance: str,
     action: UUID | None,
-    excluded: tuple[UUID, ...],
+    excluded: tuple[UUID | str, ...],
     include_payments: bool,
     include_protected: bool,
     counters: tuple[str, ...],
@@ -88,12 +117,17 @@ def undo_command(
     is_login: bool,
     as_json: bool,
 ) -> None:
-    """Revert a user's actions since a given time, along with changes that others made to the user's object.
+    """Revert a user's actions since a given time, or restore an area of a world.
+
+    A user's actions include what their timers and entities did, and changes that others made to the user's
+    object.
 
     Each action is reverted for all participants or not at all: undoing a trade gives both sides back what
     they gave. An action that cannot be reverted correctly stays and is listed. So do payments and changes to
     credentials and penalties, unless you include them. The command shows the plan and asks for
     confirmation.
+
+    An area is restored whoever has changed it. Avatars keep what they have, so items can be duplicated.
 
     Requires `history_days` under [storage]. `cs-cluster user history NAME` lists action ids.
 
@@ -103,12 +137,26 @@ def undo_command(
     Examples:
       cs-cluster undo --user alice --since 14:05
       cs-cluster undo --user alice --since 2h --counter wood --except 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
+      cs-cluster undo --area 480,490,510,505 --since 2h
       cs-cluster undo --action 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
     """
     from connserver.admin.history.records import summarize
 
-    if (action is None) == (user is None) or (user is None) != (since is None):
-        raise click.UsageError("specify --user NAME --since TIME, or --action ID")
+    if [user, area, action].count(None) != 2 or (action is None) == (since is None):
+        raise click.UsageError(
+            "specify --user NAME --since TIME, --area X1,Y1,X2,Y2 --since TIME, or --action ID"
+        )
+    actions = [each for each in excluded if isinstance(each, UUID)]
+    entities = [each for each in excluded if isinstance(each, str)]
+    if area is None and (world or map_name or instance or entities):
+        raise click.UsageError("--world, --map, --instance and --except with an entity need --area")
+    if area is not None:
+        if actions or counters or write_off:
+            raise click.UsageError("--area takes neither --counter, --write-off nor --except with an action")
+        try:
+            parse_area(area)
+        except ValueError as error:
+            raise click.BadParameter(str(error), param_hint="--area") from None
     undo, action_id = None, None if action is None else str(action)
     with admin(context) as cluster:
         user = user and choose_user(cluster, user, is_login=is_login, harms=True)
@@ -117,26 +165,39 @@ def undo_command(
             user,
             since,
             action_id,
-            excluded,
+            actions,
             include_payments,
             include_protected,
             counters,
             write_off,
+            area,
+            world,
+            map_name,
+            instance,
+            entities,
         )
         for note in plan.notes:
             echo(note, err=True)
         if not as_json:
             print_plan(plan, write_off=write_off)
         if plan.objects and not only_print:
-            confirm("Undo this?", yes=yes)
+            confirm("Restore this?" if area else "Undo this?", yes=yes)
+            known = len(plan.remaining)
             # The plan is too large for the audit log, so the entry gets the options that selected it.
             options = {
                 name: value
                 for name, value in {**context.params, "user": user}.items()
                 if value and name not in ("yes", "is_login", "as_json")
             }
-            with audited(cluster, "undo", run_undo.role, options):
-                undo = run_undo.function(cluster, plan=plan)
+            try:
+                with audited(cluster, "undo", run_undo.role, options):
+                    undo = run_undo.function(cluster, plan=plan)
+            except KeyboardInterrupt as interrupt:
+                for note in getattr(interrupt, "__notes__", ()):
+                    echo(as_typed(note), err=True)
+                raise
+            for line in () if as_json else plan.remaining[known:]:
+                echo(line)
     if as_json:
         print_json(summarize(plan, undo))
     elif undo is not None:
@@ -148,7 +209,11 @@ def print_plan(plan: Plan, *, write_off: bool = False) -> None:
     from connserver.admin.history.records import change_row, planned_changes
 
     if plan.undone:
-        echo("These actions would be undone:")
+        echo(
+            f"To restore {plan.area}, these changes would be undone:"
+            if plan.area
+            else "These actions would be undone:"
+        )
         changes = [change for action in reversed(plan.undone) for change in action]
         if len(changes) > MAX_ROWS:
             methods = Counter(action[0].called for action in plan.undone)
@@ -164,11 +229,13 @@ def print_plan(plan: Plan, *, write_off: bool = False) -> None:
         echo(f'\nThese changes would stay, because {cause}their kinds are declared with undo="skip":')
         print_changes(map(change_row, _abridge(plan.skipped[::-1])))
     if plan.stays:
-        echo("\nThese actions would stay:")
+        echo(f"\nThese {'changes' if plan.area else 'actions'} would stay:")
         console().print(record_table(KEPT_COLUMNS, _abridge(plan.stays[::-1])))
         _print_hints(plan.stays)
+    for line in plan.remaining:
+        echo(line)
     if not plan.objects:
-        echo("Nothing can be undone." if plan.stays or plan.skipped else "There is nothing to undo.")
+        echo("There is nothing to undo." if plan.is_complete else "Nothing can be undone.")
 
 
 def _abridge(rows: list[T]) -> list[T]:
@@ -186,15 +253,17 @@ def _print_hints(kept_actions: list[KeptAction]) -> None:
         echo("To undo changes of protected objects too, add --include-protected.")
     for name in sorted({name for kept in kept_actions for name in kept.counters}):
         echo(f"If {name} is an amount like gold, and not a time, maximum, id or index, add --counter {name}.")
-    if any(kept.debtor and not kept.counters for kept in kept_actions):
-        echo("To restore what the user took and no longer has, add --write-off. This can duplicate items.")
+    if any(kept.can_write_off and not kept.counters for kept in kept_actions):
+        echo("To restore the rest of what the user took, add --write-off. This can duplicate items.")
 
 
 def describe_result(plan: Plan, undo: UUID) -> str:
     """Say how much an undo has reversed. Only a complete one is called done."""
     hint = f"`cs-cluster undo --action {undo}` reverts this undo"
-    counts = ((len(plan.stays), "action"), (len(plan.skipped), "change"))
-    kept = " and ".join(counted(count, noun) for count, noun in counts if count)
-    if not kept:
+    if plan.is_complete:
         return f"done; {hint}"
-    return f"partly reversed: {counted(len(plan.undone), 'action')} undone, {kept} kept; {hint}"
+    counts = Counter({"action": 0, "change": len(plan.skipped)})
+    counts["change" if plan.area else "action"] += len(plan.stays)
+    kept = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
+    undone = f"{counted(len(plan.undone), 'action')} undone" + (" in the area" if plan.area else "")
+    return f"partly reversed: {undone}, {f'{kept} kept' if kept else 'but more remains (see above)'}; {hint}"

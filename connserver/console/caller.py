@@ -44,7 +44,7 @@ class UndoPlans:
             self._plans[number] = plan
             self._plans.pop(number - MAX_PLANS, None)
         others = [change_row(change) for change in plan.others]
-        return {**to_document(summarize(plan)), "others": others, "notes": plan.notes, "plan": number}
+        return {**to_document(summarize(plan)), "others": others, "plan": number}
 
     def take(self, number: int) -> Plan:
         """Remove and return a plan, so that it runs at most once."""

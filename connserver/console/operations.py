@@ -100,7 +100,8 @@ def _plan_undo(caller: Caller, /, **arguments: Any) -> object:
 
 def _run_undo(caller: Caller, plan: int) -> object:
     with caller.cluster() as admin:
-        return {"undo": str(run_undo.function(admin, plan=caller.console.undo_plans.take(plan)))}
+        taken = caller.console.undo_plans.take(plan)
+        return {"undo": str(run_undo.function(admin, plan=taken)), "remaining": taken.remaining}
 
 
 _LOCAL: Final = (

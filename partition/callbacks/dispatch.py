@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS, STEP_CREDIT_S
@@ -33,7 +33,7 @@ from connserver.runtime.metrics import Histogram
 from partition.callbacks import object_administration
 from partition.callbacks.blocked import MustBorrow
 from partition.callbacks.borrowing import cannot_borrow, with_objects
-from partition.callbacks.causes import Causes, is_payment, new_payment
+from partition.callbacks.causes import ENTITY_HOOKS, Causes, is_payment, new_payment, with_source
 from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
@@ -451,7 +451,17 @@ class Dispatcher:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
             mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
-        return outcome if self.causes is None else self.record_cause(outcome, caller, context.method.name)
+        if self.causes is None or not (outcome.images or effects or outcome.edits):
+            return outcome
+        hook = context.method.attribute
+        if (
+            hook in ENTITY_HOOKS
+            and not (caller.user or caller.action)
+            and self._level >= FeatureLevel.RETRIES
+        ):
+            for target in targets:
+                caller = with_source(caller, hook, target)
+        return self.record_cause(outcome, caller, context.method.name)
 
     def _roll_back(self, invocation: Invocation, context: RunContext, error: BaseException) -> Outcome:
         """Undo a handler that has raised `error`. Any exception, even SystemExit, fails only its call."""

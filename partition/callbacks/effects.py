@@ -372,7 +372,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
 
     For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
-    see `http_results`.
+    see `http_results`. `source` stands in for `user` in the history; see `causes.with_source`.
     """
 
     user: int
@@ -382,6 +382,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     action: bytes = b""
     depth: int = 0
     http: bool = False
+    source: int = 0
 
     @property
     def sender(self) -> str:

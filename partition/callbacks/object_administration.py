@@ -6,8 +6,10 @@ unique values and sizes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
+
+from msgpack import packb
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
 from connserver.cluster.messages import Image
@@ -21,6 +23,7 @@ from connserver.world.stored_chunk import StoredChunk
 from partition.callbacks.effects import Outcome
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.decoded_fields import assign_plain
+from partition.objects.edits import Edit
 from partition.objects.kinds import NAME, SYSTEM, Kind
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
@@ -33,6 +36,8 @@ from partition.undo.tiles import reversed_tiles
 
 SEARCH_COST: Final = 10_000
 """The work that one page of a search may take (see `TextSearch`): a few milliseconds."""
+MISTAKES: Final = (ValueError, TypeError, AttributeError, WrongPartition, PluginLoadError)
+"""What a change that does not fit its kind raises."""
 
 
 def get(store: Store, plugins: PluginTable, oid: int) -> StoredObject:
@@ -168,42 +173,89 @@ def reverse(
     step: Step,
 ) -> Outcome:
     """Execute one step of an undo; see `partition.undo.steps`."""
-    kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
-    if kind is None or kind.schema != schema or (image is not None and image.schema != schema):
-        return Outcome(error=ClientError("refused", "is stored by another version of its plugin now"))
     transaction = Transaction(store, plugins.kinds, partition_of(oid))
 
-    def change() -> object:
-        if kind_name in plugins.rooms and (step.after is None or step.before is None):
-            return None  # a room's object exists exactly as long as the room
-        present = None if image is None else {**kind.defaults(), **read_fields(image)}
-        if present is not None and issubclass(kind.cls, Entity):
-            present = without_zone(present)
-        try:
-            if issubclass(kind.cls, StoredChunk):
-                fields = reversed_tiles(present, step.after, step.before)
-            else:
-                fields = step.apply(present, _sensitive_fields(kind))
-        except Conflict as conflict:
-            raise ClientError("refused", str(conflict)) from None
-        if fields == present:
-            return None
-        if fields is None:
-            transaction.delete(oid)
-            return None
-        target = transaction.get(oid)
-        if target is None:
-            return transaction.create(kind, field_values(kind, without_name(fields)), oid, name)
-        changed = {
-            field_name: value
-            for field_name, value in fields.items()
-            if present is None or value != present.get(field_name)
-        }
-        for field_name, value in field_values(kind, changed).items():
-            assign_plain(kind, target, field_name, value)
-        return target
+    def change() -> None:
+        stored = _read_for_undo(store, plugins, oid, kind_name, schema)
+        _reverse(transaction, stored, plugins, oid, name, step)
 
     return _execute(transaction, change)
+
+
+def check_reversal(
+    store: Store,
+    plugins: PluginTable,
+    oid: int,
+    kind_name: str,
+    schema: int,
+    name: str,
+    step: Step,
+    rivals: Collection[int],
+) -> dict[str, Edit] | None:
+    """Return the edits that `reverse` would make to an existing object, or raise its ClientError.
+
+    The unique values of `rivals` count as free.
+    """
+    transaction = Transaction(store, plugins.kinds, partition_of(oid))
+    try:
+        with store.unlocked(store.lent.keys() & rivals):
+            for rival in rivals:
+                transaction.delete(rival)
+            stored = _read_for_undo(store, plugins, oid, kind_name, schema)
+            changed = _reverse(transaction, stored, plugins, oid, name, step)
+            transaction.check()
+    except (*MISTAKES, DamagedObject) as error:
+        raise ClientError("bad_argument", str(error)) from None
+    finally:
+        transaction.roll_back()
+    return None if changed is None else {key: Edit(packb(value)) for key, value in changed.items()}
+
+
+def _read_for_undo(
+    store: Store, plugins: PluginTable, oid: int, kind_name: str, schema: int
+) -> tuple[Kind, dict[str, Any] | None]:
+    """Return an object's kind, and the fields that an undo compares if it exists."""
+    kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
+    if kind is None or kind.schema != schema or (image is not None and image.schema != schema):
+        raise ClientError("refused", "is stored by another version of its plugin now")
+    if image is None:
+        return kind, None
+    present = {**kind.defaults(), **read_fields(image)}
+    return kind, without_zone(present) if issubclass(kind.cls, Entity) else present
+
+
+def _reverse(
+    transaction: Transaction,
+    stored: tuple[Kind, dict[str, Any] | None],
+    plugins: PluginTable,
+    oid: int,
+    name: str,
+    step: Step,
+) -> dict[str, Any] | None:
+    """Make a step's change. Return the fields that it sets in an existing object, or None if it deletes."""
+    kind, present = stored
+    if kind.name in plugins.rooms and (step.after is None or step.before is None):
+        return {}  # a room's object exists exactly as long as the room
+    try:
+        if issubclass(kind.cls, StoredChunk):
+            fields = reversed_tiles(present, step.after, step.before)
+        else:
+            fields = step.apply(present, _sensitive_fields(kind))
+    except Conflict as conflict:
+        raise ClientError("refused", str(conflict)) from None
+    if fields == present:
+        return {}
+    if fields is None:
+        transaction.delete(oid)
+        return None
+    target = transaction.get(oid)
+    if target is None or present is None:
+        transaction.create(kind, field_values(kind, without_name(fields)), oid, name)
+        return {}
+    changed = {key: value for key, value in fields.items() if value != present.get(key)}
+    for key, value in field_values(kind, changed).items():
+        assign_plain(kind, target, key, value)
+    return changed
 
 
 def _sensitive_fields(kind: Kind) -> frozenset[str]:
@@ -260,7 +312,7 @@ def _execute(transaction: Transaction, change: Any) -> Outcome:
     except ClientError as error:
         transaction.roll_back()
         return Outcome(error=error)
-    except (ValueError, TypeError, AttributeError, WrongPartition, PluginLoadError) as error:
+    except MISTAKES as error:
         transaction.roll_back()
         return Outcome(error=ClientError("bad_argument", str(error)))
     result: Message | None = None if changed_object is None else {"oid": format_oid(changed_object.oid)}

@@ -49,6 +49,7 @@ from partition.messages.operations import (
     TransactionEnded,
     Undo,
     Undone,
+    UndoTransaction,
     Update,
     UpdateAsBot,
     UserDeleted,
@@ -82,7 +83,7 @@ Known: TypeAlias = (
     | Send | Who | CallRoom | Update | SetRoomView | SetUserView | EventsDropped
     | InitialStateSent | Answered | TellUser
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
-    | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
+    | Wake | Undo | UndoTransaction | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted

@@ -508,7 +508,8 @@ class Reversal(Record, omit_defaults=True):
     These hold only the fields that differ; None means that the object does not exist. The remaining members
     are for `partition.undo.steps.Expectation`. `timers` names the timers that the object had when the
     undo was planned. For an entity or one of its timers, `entity` is the entity's ID, and `oid` is where to
-    look for its body next. For `epoch`, see `CallEntity`.
+    look for its body next. For `epoch`, see `CallEntity`. For `volatile`, see `Step`; a timer that has it
+    repeats, and is cancelled whenever it is due.
     """
 
     oid: int
@@ -524,10 +525,11 @@ class Reversal(Record, omit_defaults=True):
     has_timer: bool = False
     entity: int = 0
     epoch: int = 0
+    volatile: list[list[Any]] | None = None
 
 
 class Undo(Operation, tag="undo"):
-    """An operator's undo, traveling from object to object.
+    """An operator's undo without loans, traveling from object to object. `UndoTransaction` replaces it.
 
     On the forward pass (TAKE), each object gives up what it should not have, going from `present` to
     `common`. If all succeed, the backward pass (GIVE) gives each what it lacks. If one refuses, the backward
@@ -678,6 +680,51 @@ class WriteBack(Operation, tag="write-back"):
     edits: dict[str, Edit] | None = field(default_factory=dict)
     caller: Caller = SYSTEM_CALLER
     method: str = ""
+
+
+class UndoPart(Record, omit_defaults=True):
+    """An object of an undo, with the reversals of itself and of its timers.
+
+    Once it is lent, `edits` are those of its `WriteBack`, and `room` names the room that it belongs to.
+    """
+
+    to: Address
+    reversal: Reversal | None = None
+    timers: list[Reversal] = field(default_factory=list)
+    edits: dict[str, Edit] | None = field(default_factory=dict)
+    room: str = ""
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the object was deleted, and returns."""
+        step = self.reversal
+        return step is not None and step.present is None and step.target is not None
+
+
+class UndoTransaction(Operation, tag="undo.transaction"):
+    """An operator's undo; see `partition.features.administration.undo_transactions`.
+
+    `at` indexes the part that it visits next, and `record` is the object that gets the result.
+    """
+
+    action: bytes
+    record: int
+    ticket: Ticket
+    parts: list[UndoPart]
+    operator: str = ""
+    at: int = 0
+    is_committed: bool = False
+    problem: str = ""
+
+    @property
+    def is_request(self) -> bool:
+        """While it holds loans, it must not wait out an outage either."""
+        return self.at > 0
+
+    @property
+    def unwritten(self) -> list[UndoPart]:
+        """The parts that are certain to be written, but have not been yet."""
+        return self.parts[: self.at + 1] if self.is_committed else []
 
 
 class ReleaseRoom(Operation, tag="room.release"):

@@ -67,6 +67,8 @@ def receiver_of(operation: op.Operation) -> int | None:
             return object_id(operation.partition, 0)
         case op.Undo():
             return operation.reversals[operation.at].oid
+        case op.UndoTransaction():
+            return operation.parts[operation.at].to.stored_id
         case op.EraseEvents():
             return operation.first
         case op.Undone() | op.EventsErased():

@@ -271,6 +271,14 @@ class Transaction(Struct, eq=False):
                 self._report_tracked()
         return self._commit(changes, with_instances)
 
+    def check(self) -> None:
+        """Raise what `finish` would, apart from the memory limit, but apply nothing. Then `roll_back`."""
+        if self._kinds.with_instances:
+            self._make_plain()
+        changes: list[Change] = []
+        if self._collect_changes(changes):
+            self._check(changes)
+
     def _commit(self, changes: list[Change], with_instances: Iterable[Object]) -> list[Image]:
         for image in self._id_images:
             self.is_applied = True

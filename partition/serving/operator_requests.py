@@ -37,7 +37,7 @@ from partition.objects.kinds import Kind
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import ObjectLent
-from partition.serving import job_requests, secret_requests, world_requests
+from partition.serving import area_requests, job_requests, secret_requests, world_requests
 from partition.serving.primary import Primary
 from partition.serving.waiting_commands import StartsTransaction
 
@@ -164,9 +164,15 @@ def _list_internal_methods(
 
 
 def _declared_kinds(group: Group) -> dict[str, objects.DeclaredKind]:
+    entities = group.plugins.entities.values()
+    active = {each.kind.name for each in entities if each.hooks.keys() & {"think", "arrival", "areas"}}
     return {
         name: objects.DeclaredKind(
-            schema=kind.schema, defaults=kind.defaults(), undo=kind.undo, transients=_game_transients(kind)
+            schema=kind.schema,
+            defaults=kind.defaults(),
+            undo=kind.undo,
+            transients=_game_transients(kind),
+            is_active=name in active,
         )
         for name, kind in group.plugins.kinds.by_name.items()
     }
@@ -189,6 +195,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
+        has_undo_transactions=group.dispatcher.level >= FeatureLevel.RETRIES,
     )
     return objects.DeclaredKinds(kinds=_declared_kinds(group), details=details)
 
@@ -412,6 +419,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     status.AllowProfiler.handled_by(_allow_profiler),
     *secret_requests.HANDLERS,
     *world_requests.HANDLERS,
+    *area_requests.HANDLERS,
 )
 """The handlers that need only the group and the current time."""
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+import msgpack
 import orjson
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid
 from connserver.protocol.records import replace
 from partition.in_flight import InFlight
-from partition.messages.operations import CallObject, Return, WriteBack
+from partition.messages.operations import CallObject, Return, UndoTransaction, WriteBack
 from partition.messages.world_operations import CallEntity, Handover
 from partition.objects.edits import edited_image
 from partition.objects.stored_form import DamagedObject
@@ -28,16 +29,23 @@ def overlay_of(in_flight: InFlight, read: Callable[[list[int]], Iterable[Image]]
     """
     images: dict[int, Image] = {}
     bodies = {(each.loan.oid, each.loan.ticket): each.body for each in in_flight.loans}
+    backs = [each for each in in_flight.operations if isinstance(each, WriteBack)]
     for each in in_flight.operations:
-        if isinstance(each, Handover) and each.data is not None:
+        if isinstance(each, UndoTransaction):
+            backs += [WriteBack(each.ticket, part.to, part.edits) for part in each.unwritten]
+            for part in each.unwritten:
+                if part.is_restored and (step := part.reversal) is not None:
+                    oid = part.to.oid
+                    images[oid] = Image(oid, step.kind, step.schema, msgpack.packb(step.target))
+        elif isinstance(each, Handover) and each.data is not None:
             images[each.entity] = Image(each.entity, each.kind, each.schema, each.data)
             if each.loan is not None:
                 bodies[each.entity, each.loan.ticket] = each.entity
     # Like the lender, ignore a write-back without its loan, which `recover` can leave behind.
     write_backs = {
         bodies[each.to.oid, each.ticket]: each
-        for each in in_flight.operations
-        if isinstance(each, WriteBack) and each.edits != {} and (each.to.oid, each.ticket) in bodies
+        for each in backs
+        if each.edits != {} and (each.to.oid, each.ticket) in bodies
     }
     if stored := sorted(write_backs.keys() - images.keys()):
         images.update((image.oid, image) for image in read(stored))

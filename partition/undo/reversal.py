@@ -4,7 +4,7 @@ A change is known only by the object's fields before and after it, and the game'
 rule is therefore conservative:
 
 1. *Counters* are adjusted by the difference, but never below zero. A counter cannot be told from a timestamp,
-   a maximum or an id by its values, so it is recognized by its name.
+   a maximum or an id by its values, so it is recognized by its name. A missing entry of a map counts as 0.
 2. The other fields are restored if none of them has changed since. The game itself produced that state.
 3. Otherwise the change must only have added and removed items of *inventories*: entries of maps, and strings
    or records in lists that grow at the end. These items are taken back or returned, unless `links` finds
@@ -189,6 +189,11 @@ def _merge_value(present: Any, after: Any, before: Any, *, path: Path, rules: Me
         if result < 0 <= min(present, after, before):
             raise Conflict(f"has only {present} {describe_path(path)}, not {after - before}")
         return result
+    amounts = [0 if value is ABSENT else value for value in (present, after, before)]
+    is_entry = len(path) > 1 and rules.is_counter(path, *amounts)
+    if is_entry and (present is not ABSENT or amounts[2] > amounts[1]):
+        # A map of counters in which entries come and go has none for 0.
+        return _merge_value(*amounts, path=path, rules=rules) or ABSENT
     if _are(dict, present, after, before):
         return _merge_map(present, after, before, path, rules)
     if all(_is_inventory(Difference(path, *pair), rules) for pair in ((before, after), (after, present))):

@@ -1,12 +1,12 @@
-"""Splits the reversal of an object into the two phases of an undo, and checks it again when it runs. Pure.
+"""Checks the reversal of an object again when it runs, and splits it into two phases if necessary. Pure.
 
-An undo first takes from all objects and then gives to them. Giving must not fail, and players can see the
-state between the phases, so only counters and plain additions to inventories wait for the second phase.
+An undo that is not a transaction first takes from all objects and then gives to them. Giving must not fail,
+and players can see the state between the phases, so only counters and plain additions to inventories wait.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -60,24 +60,50 @@ class Expectation(NamedTuple):
 
 
 class Step(NamedTuple):
-    """One phase of an undo on one object, which leads from the fields `after` to `before`.
+    """The reversal of one object, or a phase of it, which leads from the fields `after` to `before`.
 
-    The first phase has an `expectation`, so that an undo is refused before anything is given.
+    A second phase has no `expectation`, because it must not be refused. An object that keeps changing by
+    itself has `volatile`: the paths of the values that count as unchanged since the plan, whatever they are.
+    If the step removes such an object, it may also have new timers, or be gone already.
     """
 
     after: Fields | None
     before: Fields | None
     counters: frozenset[str]
     expectation: Expectation | None
+    volatile: Sequence[Sequence[Any]] | None = None
 
     def apply(self, current: Fields | None, sensitive: frozenset[str]) -> Fields | None:
         """Return the object's fields after the step, or raise Conflict."""
-        rules = MergeRules(self.counters, sensitive)
-        if self.expectation is not None:
-            self.expectation.check(current, rules)
+        rules, expectation = MergeRules(self.counters, sensitive), self.expectation
+        if self.volatile is not None and self.after is not None and expectation is not None:
+            if current is None and self.before is None:
+                return None
+            if self.before is None:
+                expectation = expectation._replace(new_timers={})
+            for path in self.volatile if current is not None else ():
+                assert current is not None
+                if path[0] in self.after:
+                    current = _with_value_of(self.after, current, path)
+                elif path[0] in current:
+                    expectation = expectation._replace(
+                        context={**expectation.context, path[0]: current[path[0]]}
+                    )
+        if expectation is not None:
+            expectation.check(current, rules)
         if current is None or self.after is None or self.before is None:
             return reversed_in(current, self.after, self.before, rules)
         return reversed_in(current, {**current, **self.after}, {**current, **self.before}, rules)
+
+
+def _with_value_of(source: Fields, fields: Fields, path: Sequence[Any]) -> Fields:
+    """Return `fields` with the value that `source` has at a path."""
+    name, *rest = path
+    if name not in source:
+        return {key: value for key, value in fields.items() if key != name}
+    if rest and isinstance(source[name], dict) and isinstance(fields.get(name), dict):
+        return {**fields, name: _with_value_of(source[name], fields[name], rest)}
+    return {**fields, name: source[name]}
 
 
 def without_zone(entity: Fields) -> dict[str, Any]:

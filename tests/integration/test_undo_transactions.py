@@ -7,9 +7,15 @@ import pytest
 
 from connserver.admin.history import execution
 from connserver.admin.history.plan import UNFINISHED
+from connserver.admin.recovery.loans import release_orphaned_loans
 from connserver.cluster.admin_api.objects import ListUndos
+from connserver.cluster.admin_api.players import CloseRoom
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClusterError
+from connserver.protocol.ids import named_id
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.in_flight import users_in_transactions
+from partition.sql_views.in_flight import overlaid_images
 from tests.support.undo import moment, operated
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import (
@@ -20,7 +26,7 @@ from tests.unit.partition.features.transactions.market import (
     name_in,
     place_in,
 )
-from tests.unit.partition.features.transactions.snapshots import walk_into
+from tests.unit.partition.features.transactions.snapshots import Trades, gold_in, images_of, walk_into
 
 pytestmark = pytest.mark.integration
 
@@ -165,6 +171,103 @@ def test_an_undo_follows_an_entity_that_leaves_between_taking_and_giving(game):
         game.begin_undo(plan)
         walk_into(game.world, hero, 1)
     assert (game.result(), game.gold(eve, hero)) == (("done", ""), [10, 10])
+
+
+@either_group
+def test_nobody_sees_or_changes_half_of_an_undo(game, group):
+    world, victim, thief = game.world, *(game.ann, game.bob)[:: 1 - 2 * group]
+    thief.call("market.take", other=victim, amount=4)
+    plan = game.undos.plan(thief.user, game.since)
+    with world.hold(1):
+        game.begin_undo(plan)
+        first = game.ann.start("market.gold")
+        assert game.gold(victim, thief) == [6, 14] and world._cluster.groups[0].store.lent
+        later = ExitStack()
+        later.enter_context(world.hold(0))
+    with later:
+        assert game.gold(game.bob) == [10] and game.result()[0] == "running"
+    assert (first()["result"], game.result(), game.gold(victim, thief)) == (10, ("done", ""), [10, 10])
+
+
+def test_no_snapshot_has_half_of_an_undo(game):
+    trades = Trades(game.world)
+    SCRIPTS["run"] = lambda ctx, me, coin: (market.move(coin, me, 5), coin.remove())[0]
+    trades.ann.call("market.run", other=trades.coin)
+    trades.ann.call("market.take", other=trades.bob, amount=3)
+    total, groups = gold_in(images_of(game.world)), game.undos.admin.groups
+    plan = game.plan()
+    trades.snapshots.clear()
+    game.undos.execute(plan)
+    assert {gold_in(snapshot) for snapshot in trades.snapshots} != {total}
+    assert {gold_in(overlaid_images(snapshot, groups)) for snapshot in trades.snapshots} == {total}
+
+
+def test_an_undo_gives_way_to_an_older_transaction_that_needs_its_objects(game):
+    """Ann's transaction holds Eve, and returns for Ann. The undo holds Ann, and then needs Eve."""
+    world, eve = game.world, login_in(game.world, 1, "eve")
+    game.ann.call("market.take", other=eve, amount=2)
+    plan = game.plan()
+    with game.then_hold(0, lambda: game.ann.start("market.take", other=eve)):
+        world.advance(0.1)
+        game.begin_undo(plan)
+    assert (game.result(), game.gold(game.ann, eve)) == (("done", ""), [11, 9])
+
+
+def test_a_second_undo_is_refused_while_one_holds_loans(game):
+    game.ann.call("market.take", other=game.bob, amount=2)
+    plan = game.plan()
+    with game.world.hold(1):
+        game.begin_undo(plan)
+        with pytest.raises(ClusterError, match="nothing was undone, because another undo was running"):
+            game.undos.execute(plan)
+    assert game.gold(game.ann, game.bob) == [10, 10]
+
+
+def test_a_room_closes_only_after_the_undo_has_returned_its_object(game):
+    room = next(
+        f"table:{n}" for n in range(99) if game.undos.admin.groups.of(named_id("room", f"table:{n}")) == 0
+    )
+    game.bob.call("room.join", room=room)
+    game.since = moment(game.world)
+    game.bob.call("table.bet", room=room, payer=game.bob)
+    plan = game.undos.plan(game.bob.user, game.since)
+    with game.world.hold(1):
+        game.begin_undo(plan)
+        game.undos.admin.call(CloseRoom(group=0, room=room))
+        game.world.advance(0.5)
+    game.world.advance(0.5)
+    assert (game.result(), game.gold(game.bob), game.world.all("table")) == (("done", ""), [10], {})
+
+
+def test_a_recall_of_all_loans_refuses_an_undo_that_has_not_committed(game):
+    game.ann.call("market.take", other=game.bob, amount=2)
+    plan = game.plan()
+    with game.world.hold(1):
+        game.begin_undo(plan)
+        assert len(list(release_orphaned_loans(game.undos.admin))) == 1
+    assert (game.result()[0], game.gold(game.ann, game.bob)) == ("refused", [12, 8])
+
+
+def test_an_interrupted_command_says_that_the_undo_goes_on(game):
+    game.ann.call("market.take", other=game.bob, amount=2)
+    plan, interrupt = game.plan(), patch.object(execution, "_wait_for_result", side_effect=KeyboardInterrupt)
+    with (
+        game.world.hold(1),
+        interrupt,
+        pytest.raises(KeyboardInterrupt, match="completes it or changes nothing"),
+    ):
+        game.undos.execute(plan)
+    assert (game.result(), game.gold(game.ann, game.bob)) == (("done", ""), [10, 10])
+
+
+def test_an_undo_holds_no_loans_until_an_upgrade_is_finished(game):
+    game.ann.call("market.take", other=game.bob, amount=2)
+    for group in game.world._cluster.groups:
+        group.dispatcher.level = FeatureLevel.CLUSTER_TIME
+    with game.world.hold(1):
+        game.begin_undo(game.plan())
+        assert game.gold(game.ann, game.bob) == [10, 8] and not game.world._cluster.groups[0].store.lent
+    assert (game.result(), game.gold(game.ann, game.bob)) == (("done", ""), [10, 10])
 
 
 def test_the_purge_waits_for_a_transaction_that_outlasts_its_erased_caller(game):

@@ -6,7 +6,6 @@ from unittest.mock import patch
 
 import pytest
 
-from connserver import Context
 from connserver.admin.history import payments, selection
 from connserver.admin.history.change import fields_of
 from connserver.admin.history.plan import Options
@@ -17,123 +16,21 @@ from connserver.cluster.admin_api.players import EraseUser
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
-from connserver.world import Entity, TileMap, nearby
+from connserver.world import TileMap
 from partition.archive.purge import HistoryPurge, KindNames
-from tests.support.builders import GRASS, WALL, WOOD, enter, quarry, walls
+from tests.support.builders import GRASS, WALL, WOOD, enter
+from tests.support.griefing import COUNTING, LASTS_S, ZONES, griefed, meadow, on_map
 from tests.support.realm import field
 from tests.support.recorded import reading
-from tests.support.undo import moment, operated
+from tests.support.undo import moment
 
 pytestmark = pytest.mark.integration
-
-COUNTING = Options(counters=frozenset({"wood"}))
-LASTS_S = 100
-ZONES = [(10, 10), (50, 10), (50, 50), (10, 50)]
-
-
-def meadow(chunk):
-    for x, y in chunk:
-        chunk.set_tile("ground", x, y, GRASS)
-
-
-def on_map(tiles):
-    return pytest.mark.parametrize("site", [tiles], indirect=True, ids=[""])
-
-
-class Site:
-    """Ann builds, and Mal griefs."""
-
-    def __init__(self, game, world, undos):
-        self.game, self.world, self.undos = game, world, undos
-        self.since = moment(world)
-        self.ann, self.mal = enter(world, "ann"), enter(world, "mal")
-
-    def act(self, view, method, *columns, y=12):
-        for x in columns:
-            assert view.call(f"quarry.{method}", x=x, y=y)["status"] == 0
-
-    def put_chest(self, view, at, wood):
-        def put(me, ctx):
-            me.wood -= wood
-            return me.spawn(self.game.Chest, at=at, wood=wood).ref
-
-        return self.game.ask(view, put)
-
-    def put_bomb(self, view, at, *columns):
-        def put(me, ctx):
-            me.wood -= 1
-            return me.spawn(self.game.Bomb, at=at, columns=[*columns]).ref
-
-        return self.game.ask(view, put)
-
-    def loot(self, chest, wood, *, smash=False):
-        loot = self.game.Chest.loot
-        self.game.ask(self.mal, lambda me, ctx: ctx.call(chest, loot, by=me, wood=wood, smash=smash))
-
-    def plan(self, options=COUNTING, user="mal"):
-        return self.undos.plan(user, self.since, options)
-
-    def undo(self, options=COUNTING, user="mal"):
-        """Undo a user's actions, and return the reasons of those that stay."""
-        plan = self.plan(options, user)
-        self.last = self.undos.execute(plan)
-        self.world.advance(0.3)
-        return [kept.reason for kept in plan.stays]
-
-    def revert(self):
-        self.last = self.undos.execute(self.undos.plan_action(self.last))
-        self.world.advance(0.3)
-
-    def wood(self, *holders):
-        return [self.world.fields(each)["wood"] for each in holders]
-
-    def columns(self):
-        return [x for x, _ in walls(self.world)]
-
-    def chests(self):
-        return {oid: (each["x"], each["y"], each["wood"]) for oid, each in self.world.all("chest").items()}
 
 
 @pytest.fixture
 def site(postgres, request):
-    game = quarry(getattr(request, "param", None))
-
-    @game.world.entity("chest", lasts_s=LASTS_S)
-    class Chest(Entity):
-        wood: int = nearby(0)
-
-        def loot(self, ctx: Context, by: game.Mason, wood: int, smash: bool) -> None:
-            self.wood -= wood
-            by.wood += wood
-            if smash:
-                self.remove()
-
-    @game.world.entity("safe", blocks=True)
-    class Safe(Chest):
-        pass
-
-    @game.world.entity("shrine", undo="protect")
-    class Shrine(Entity):
-        pass
-
-    @game.world.entity("bomb")
-    class Bomb(Entity):
-        columns: list[int]
-
-        def on_spawn(self, ctx: Context) -> None:
-            ctx.timer("fuse").set(self.explode, after_s=1)
-
-        def explode(self, ctx: Context) -> None:
-            self.tiles.set_tile("ground", self.columns.pop(), 12, GRASS)
-            if self.columns:
-                self.on_spawn(ctx)
-            else:
-                self.remove()
-
-    game.Chest, game.Safe, game.Shrine, game.Bomb = Chest, Safe, Shrine, Bomb
-    with operated(postgres, [game.plugin]) as (world, undos):
-        yield Site(game, world, undos)
-        world.check()
+    with griefed(postgres, getattr(request, "param", None)) as site:
+        yield site
 
 
 # --- entities ---
@@ -353,7 +250,7 @@ def test_a_timer_that_still_repeats_does_not_fail_the_undo(site):
     plan = site.plan()
     site.world.advance(2)
     site.undos.execute(plan)
-    assert len(plan.stays) == 1 and site.columns() == []
+    assert not plan.stays and site.columns() == [] and not site.world.all("bomb")
 
 
 def test_others_can_build_in_a_chunk_between_the_plan_and_the_undo(site):

@@ -12,9 +12,10 @@ STRIDE = 2
 """Only every nth commit is tried here."""
 
 
-def test_a_node_dies_before_each_commit_of_an_undo() -> None:
+@pytest.mark.parametrize("is_transaction", [True, False], ids=["transaction", "during an upgrade"])
+def test_a_node_dies_before_each_commit_of_an_undo(is_transaction: bool) -> None:
     """Each side gets back what it gave, exactly once."""
-    hits = undo.run_without_crash().hits
+    hits = undo.run_without_crash(is_transaction).hits
     commits = [
         at
         for at, (_, name) in enumerate(hits, start=1)
@@ -22,4 +23,4 @@ def test_a_node_dies_before_each_commit_of_an_undo() -> None:
     ]
     assert len(commits) >= 10
     for number in commits[::STRIDE]:
-        undo.run_with_crash(number, trade.kill_node)
+        undo.run_with_crash(number, trade.kill_node, is_transaction)

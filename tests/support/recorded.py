@@ -61,11 +61,13 @@ class RecordedCluster(cluster.Cluster):
 
 
 @contextmanager
-def recorded_world(dsn: str, plugins: Sequence[world.Source] = (SAMPLE,)) -> Iterator[world.TestWorld]:
+def recorded_world(
+    dsn: str, plugins: Sequence[world.Source] = (SAMPLE,), **options: Any
+) -> Iterator[world.TestWorld]:
     """A world with this archive."""
     ensure_schema(dsn, "demo", GROUPS)
     with patch.object(world, "Cluster", RecordedCluster), patch.object(RecordedCluster, "dsn", dsn):
-        made = world.TestWorld(plugins, GROUPS)
+        made = world.TestWorld(plugins, GROUPS, **options)
     yield made
     made._cluster.archive.close()  # type: ignore[attr-defined]
 

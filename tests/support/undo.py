@@ -6,14 +6,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Any
 from unittest.mock import patch
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.history import execution, selection
+from connserver.admin.history import area, execution, selection
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.plan import Options, Plan
 from connserver.admin.history.reading import HistoryReader
+from connserver.cluster.admin_api.worlds import DescribeArea
 from partition.testing import TestWorld
 from partition.testing.deployment import Source
 from tests.support.operator import operator
@@ -34,20 +36,26 @@ class Undos:
     def plan_action(self, action: UUID) -> Plan:
         return selection.plan_action(self.admin, action, NO_OPTIONS)
 
+    def plan_area(self, since: datetime, options: Options = NO_OPTIONS, **where: Any) -> Plan:
+        return area.plan_area(self.admin, DescribeArea(group=0, **where), since, options)
+
     def execute(self, plan: Plan) -> UUID:
         return execution.execute(self.admin, plan)
 
 
 @contextmanager
-def operated(dsn: str, plugins: Sequence[Source] = (SAMPLE,)) -> Iterator[tuple[TestWorld, Undos]]:
+def operated(
+    dsn: str, plugins: Sequence[Source] = (SAMPLE,), **options: Any
+) -> Iterator[tuple[TestWorld, Undos]]:
     """Yield a world, and the means to undo actions in it."""
 
     def open_history(admin: Admin, *, consistent: bool = False) -> AbstractContextManager[HistoryReader]:
         return reading(dsn, Declarations.read(admin), consistent=consistent)
 
     with (
-        recorded_world(dsn, plugins) as world,
+        recorded_world(dsn, plugins, **options) as world,
         patch.object(selection, "open_history", open_history),
+        patch.object(area, "open_history", open_history),
         patch.object(execution, "open_history", open_history),
     ):
         yield world, Undos(operator(world))

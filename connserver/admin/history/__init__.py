@@ -2,8 +2,11 @@
 
 * `reading` finds changes and earlier states, and `entities` follows them across handovers. `records`,
   `tiles` and `differences` describe them for operators.
+* `lineage` knows whose timer or entity began an action, and `consequences` finds all that an action led to.
 * `selection` chooses the actions to undo, and `plan` decides which of them can be reversed, by the rule in
-  `partition.undo.reversal`. `execution` sends the plan to the workers.
+  `partition.undo.reversal`. `ties` keeps actions together with their consequences.
+* `area`, `area_entities` and `contents` make the plan that restores an area instead.
+* `execution` sends either plan to the workers.
 
 These modules import psycopg and much of `partition`, so they are imported only when they are needed.
 """

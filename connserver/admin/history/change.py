@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 from uuid import UUID
 
 from connserver.cluster.messages import Image
@@ -16,6 +16,9 @@ from partition.objects.masking import Masking
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.undo.tiles import is_chunk
 
+CLEANUP_HANDLERS: Final = ("logout", "room.close")
+"""The server deletes the objects of guests and rooms in these handlers. That is never undone."""
+
 
 @dataclass(frozen=True, slots=True)
 class Change:
@@ -23,6 +26,9 @@ class Change:
 
     `position` orders the changes of an object and its timers, and ends with the row's op and number. For an
     entity or its timer, `stored_as` is the id that the row has in the table.
+
+    If a plan leaves out some of a change, such as a spent timer, `recorded` is all of it. `binds` is the
+    object that must still be treated as one whose timer was changed.
     """
 
     oid: int
@@ -36,6 +42,8 @@ class Change:
     after: Image | None
     masking: Masking = field(default_factory=Masking, compare=False, repr=False)
     stored_as: int = 0
+    recorded: Change | None = field(default=None, compare=False, repr=False)
+    binds: int = 0
 
     @property
     def key(self) -> tuple[int, ...]:
@@ -60,6 +68,7 @@ class Past(Protocol):
     def image(self, oid: int) -> Image | None: ...
     def changes(self, oid: int) -> Iterator[Change]: ...
     def timers_of(self, oid: int) -> list[int]: ...
+    def author_of(self, change: Change) -> str: ...
 
 
 def title(image: Image | None) -> str:

@@ -21,7 +21,7 @@ class Declarations:
 
     `kinds` has the `schema`, `defaults` and `undo` policy of each kind. `payment_handlers` names the methods
     and HTTP routes that begin a payment. `outdated_groups` run a release that reports only schemas and
-    defaults. For `follows_entities`, see `KindDetails`.
+    defaults. For `follows_entities` and `has_undo_transactions`, see `KindDetails`.
     """
 
     kinds: dict[str, DeclaredKind] = field(default_factory=dict)
@@ -30,6 +30,7 @@ class Declarations:
     masking: Masking = field(default_factory=Masking)
     outdated_groups: list[int] = field(default_factory=list)
     follows_entities: bool = True
+    has_undo_transactions: bool = True
 
     @classmethod
     def read(cls, admin: Admin) -> Declarations:
@@ -43,6 +44,7 @@ class Declarations:
                 merged.outdated_groups.append(group)
                 continue
             merged.follows_entities &= details.follows_entities
+            merged.has_undo_transactions &= details.has_undo_transactions
             merged.user_kinds.add(details.user)
             merged.payment_handlers.update(details.payments)
             merged.masking.declared.update(details.declared)

@@ -33,9 +33,9 @@ def differences(before: Fields | None, after: Fields | None, kind: str, masking:
 def _map_differences(path: str, before: Fields, after: Fields) -> Iterator[str]:
     for name in dict.fromkeys([*before, *after]):
         if name not in before:
-            yield f"{path} + {name}: {_format_value(after[name])}".lstrip()
+            yield f"{path} + {name}: {format_value(after[name])}".lstrip()
         elif name not in after:
-            yield f"{path} − {name}: {_format_value(before[name])}".lstrip()
+            yield f"{path} − {name}: {format_value(before[name])}".lstrip()
         elif before[name] != after[name]:
             yield from _value_differences(f"{path}.{name}".lstrip("."), before[name], after[name])
 
@@ -45,17 +45,17 @@ def _value_differences(path: str, before: Any, after: Any) -> Iterator[str]:
         yield from _map_differences(path, before, after)
         return
     if isinstance(before, list) and isinstance(after, list):
-        old, new = Counter(map(_format_value, before)), Counter(map(_format_value, after))
+        old, new = Counter(map(format_value, before)), Counter(map(format_value, after))
         changes = [
             *(f"− {item}" for item in (old - new).elements()),
             *(f"+ {item}" for item in (new - old).elements()),
         ]
         yield f"{path} {' '.join(changes) or 'in another order'}"
         return
-    yield f"{path} {_format_value(before)} → {_format_value(after)}"
+    yield f"{path} {format_value(before)} → {format_value(after)}"
 
 
-def _format_value(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a value as JSON, truncated if it is long."""
     text = json.dumps(value, ensure_ascii=False, default=to_text)
     return text if len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"

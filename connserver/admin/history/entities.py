@@ -141,14 +141,14 @@ class EntityHistory:
         else:
             images = [*self._reader.stored_timers(self._body)]
         self._stored_timers.update(image.oid for image in images if image)
-        return [timer for image in images if (timer := self._timer_image(image))]
+        return [timer for image in images if (timer := self.timer_image(image))]
 
     def timer_change(self, row: Change) -> Change:
         """Return a stored change of one of the entity's timers under the timer's lasting ID."""
         timer = timer_of(row)
         self._stored_timers.add(row.oid)
         stay = self._stay_at(timer["target"], row.position)
-        return _relocated(row, self._timer_id(timer), stay, *map(self._timer_image, (row.before, row.after)))
+        return _relocated(row, self._timer_id(timer), stay, *map(self.timer_image, (row.before, row.after)))
 
     def timer_changes(self, oid: int) -> list[Change]:
         """Return the changes of a timer during the stays that have been read, newest first."""
@@ -164,6 +164,18 @@ class EntityHistory:
         rows = map(self.timer_change, self._timers_ended_by(self._stays[-removal.position[0]].rows[0]))
         return [replace(removal, oid=row.oid, position=row.position, before=row.before) for row in rows]
 
+    def timer_beyond(self, moved: Change, direction: int) -> int | None:
+        """Return the stored ID that a timer had in the stay after (1) or before (-1) its handover."""
+        timer = timer_of(moved)
+        index = -self._stay_at(timer["target"], moved.position).rank - direction
+        while len(self._stays) <= index and next(self._walk, None) is not None:
+            pass
+        if not 0 <= index < len(self._stays) or not self._stays[index].rows:
+            return None
+        end = self._stays[index].rows[-1 if direction > 0 else 0]
+        rows = self._timers_ended_by(end) if end.called == HANDOVER else []
+        return next((row.oid for row in rows if timer_of(row)["name"] == timer["name"]), None)
+
     def _timers_ended_by(self, end: Change) -> list[Change]:
         """Return the deletions of the timers that were pending at the end of a stay."""
         stay = self._stay_at(end.oid, end.position)
@@ -178,7 +190,8 @@ class EntityHistory:
     def _timer_id(self, timer: dict[str, Any]) -> ObjectId:
         return ObjectId(record_id(TIMER, f"{self.oid}:{timer['name']}", self.oid))
 
-    def _timer_image(self, image: Image | None) -> Image | None:
+    def timer_image(self, image: Image | None) -> Image | None:
+        """Return a stored state of one of the entity's timers under the timer's lasting ID."""
         timer = fields_of(image)
         if image is None or not timer:
             return None

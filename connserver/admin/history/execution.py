@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from itertools import takewhile
 from random import SystemRandom
 from typing import Final
 from uuid import UUID
@@ -10,9 +11,9 @@ from uuid import UUID
 from msgpack import packb
 
 from connserver.admin.client import Admin
-from connserver.admin.history.change import fields_of
+from connserver.admin.history.change import fields_of, title
 from connserver.admin.history.payments import payments_among
-from connserver.admin.history.plan import ObjectUndo, Plan
+from connserver.admin.history.plan import ObjectUndo, Plan, volatile_paths
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.polling import until
 from connserver.cluster.admin_api.objects import (
@@ -22,8 +23,9 @@ from connserver.cluster.admin_api.objects import (
     ObjectReversal,
     UndoState,
 )
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StorageError
 from connserver.protocol.records import asdict, convert, replace
+from partition.archive.redaction import REDACTED
 from partition.callbacks.causes import new_action
 from partition.messages.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
@@ -42,12 +44,14 @@ MAX_REQUEST_BYTES: Final = 1 << 20
 def execute(admin: Admin, plan: Plan) -> UUID:
     """Execute a plan, and return the id of the undo. Raises ClusterError if the cluster refuses it.
 
-    `admin` may repeat requests: a worker does not begin the same undo twice.
+    Damage that has been done since the plan was made is added to its `remaining`. `admin` may repeat
+    requests: a worker does not begin the same undo twice.
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
     with open_history(admin) as history:
         _check_still_valid(history, plan)
+        is_transaction = history.declarations.has_undo_transactions
         # Visiting each entity's home first would send the whole undo back and forth between the groups.
         steps = [
             replace(step, oid=history.body_of(step.entity)) if step.entity else step
@@ -55,44 +59,92 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         ]
     # An entity's timers are taken before it is removed, and given after it is restored.
     steps.sort(key=lambda step: (step.oid, step.kind != TIMER))
-    reversals = convert(steps, list[ObjectReversal], from_attributes=True)
-    if len(reversals) > MAX_UNDO_OBJECTS or len(packb([*map(asdict, reversals)])) > MAX_REQUEST_BYTES:
-        raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter period first")
+    reversals = _checked_reversals(
+        [replace(step, common=None) for step in steps] if is_transaction else steps
+    )
     now = time.time()
     undo = UUID(int=new_action(now, SystemRandom()))
-    first_oid = steps[0].oid
+    first_oid = 0 if is_transaction else steps[0].oid
     request = BeginUndo(
         group=admin.groups.of(first_oid),
         action=undo.bytes,
         until=now + history.days * DAY_S,
-        actions=[changes[0].action.bytes for changes in plan.undone],
+        # A restore reverses only parts of actions, which can still be undone for the players afterwards.
+        actions=[] if plan.area else [changes[0].action.bytes for changes in plan.undone],
         reversals=reversals,
         operator=admin.operator.name,
+        is_transaction=is_transaction,
     )
-    admin.call(request)
-    _wait_for_result(admin, undo, first_oid)
+    try:
+        admin.call(request)
+        _wait_for_result(admin, undo, first_oid)
+        plan.remaining += _recheck(admin, plan)
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(
+            f"Interrupted. If the undo {undo} has begun, the cluster completes it or changes nothing; repeat "
+            "the command with --print to see which."
+        )
+        raise
     return undo
 
 
+def check_size(plan: Plan) -> None:
+    """Raise ClusterError if a plan is too large to be executed."""
+    _checked_reversals([replace(reversal_of(each), common=None) for each in plan.objects])
+
+
+def _checked_reversals(steps: list[Reversal]) -> list[ObjectReversal]:
+    reversals = convert(steps, list[ObjectReversal], from_attributes=True)
+    if len(reversals) > MAX_UNDO_OBJECTS or len(packb([*map(asdict, reversals)])) > MAX_REQUEST_BYTES:
+        raise ClusterError(
+            f"{len(reversals)} objects are too many for one undo: undo a shorter period first, or a smaller "
+            "area"
+        )
+    return reversals
+
+
+def _recheck(admin: Admin, plan: Plan) -> list[str]:
+    if plan.recheck is None:
+        return []
+    try:
+        with open_history(admin, consistent=True) as history:
+            return plan.recheck(admin, history)
+    except (ClusterError, StorageError) as error:
+        return [f"More may have happened since the plan was made ({error}); run the command again."]
+
+
 def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
-    """Refuse a plan that a payment or an erasure overtook while the operator was reading it.
+    """Refuse a plan that a payment, an erasure or a player overtook while the operator was reading it.
 
     The workers check the objects again, but they cannot see the history.
     """
     changes = [change for action in plan.undone for change in action]
     touched = history.actions_since(changes)
-    if history.is_any_erased(changes):
+    if history.is_any_erased([each for each in changes if each.user != REDACTED and not each.is_erased]):
         problem = "a user's data was erased from these actions"
     elif payments_among(history, set[UUID]().union(*touched.values())) - plan.payments:
         problem = "a payment reached one of the objects"
+    elif used := next((each for each in plan.objects if _was_used(history, each)), None):
+        problem = f"a player changed {title(used.image)}"
     else:
         return
     raise ClusterError(f"nothing was undone, because {problem} in the meantime; run the command again")
 
 
+def _was_used(history: HistoryReader, undo: ObjectUndo) -> bool:
+    """Whether a player has changed one of the volatile values, which the workers overwrite unchecked."""
+    if not undo.newest:
+        return False
+    later = takewhile(lambda change: change.key != undo.newest, history.changes(undo.image.oid))
+    by_players = [change for change in later if change.user]
+    if undo.after is None:
+        return bool(by_players)
+    return not set(undo.volatile or ()).isdisjoint(volatile_paths(undo, by_players))
+
+
 def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
     def find_finished() -> UndoState | None:
-        # The undo is stored beside its first object, which a split can move to another group meanwhile.
+        # The undo is stored beside `first_oid`, which a split can move to another group meanwhile.
         states = admin.rows(ListUndos(group=admin.groups.of(first_oid)))
         finished = (state for state in states if (state.state == "done" or state.state == "refused"))
         return next((state for state in finished if state.action == undo.bytes), None)
@@ -114,10 +166,10 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
     image, present, target, rules = undoing.image, undoing.before, undoing.after, undoing.rules
     fields, entity = fields_of(image) or {}, undoing.entity
     name = str(fields.get("name" if image.kind == TIMER else NAME, ""))
+    volatile = None if undoing.volatile is None else [list(path) for path in undoing.volatile]
     if image.kind == TIMER:
-        return Reversal(
-            entity or image.oid, TIMER, 1, name, _copy(present), None, _copy(target), entity=entity
-        )
+        states = _copy(present), None, _copy(target)
+        return Reversal(entity or image.oid, TIMER, 1, name, *states, entity=entity, volatile=volatile)
     if entity and present is None and target is not None:
         target = {**target, **{field: fields[field] for field in ZONE_FIELDS}}
     context: dict[str, object] = {}
@@ -144,6 +196,7 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
         timers=undoing.timers,
         has_timer=rules.has_timer,
         entity=entity,
+        volatile=volatile,
     )
 
 

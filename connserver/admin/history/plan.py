@@ -7,34 +7,36 @@ exceptions are objects of kinds declared with `undo="skip"`, and what the operat
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from uuid import UUID
 
 from msgpack import packb
 
-from connserver.admin.history.change import Change, Past, fields_of, timer_of, title
+from connserver.admin.history.change import CLEANUP_HANDLERS, Change, Past, fields_of, timer_of, title
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import is_avatar_state, is_entity_state
 from connserver.admin.history.ordering import newest_first
 from connserver.admin.history.payments import Payments
-from connserver.admin.history.tiles import TileHistory, is_bookkeeping
+from connserver.admin.history.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.records import replace as replace_image
 from partition.archive.redaction import MARK, REDACTED
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
-from partition.undo.links import Conflict
+from partition.undo.links import Conflict, Path
 from partition.undo.reversal import Fields, MergeRules, other_differences, reversed_in, with_timers
 from partition.undo.steps import without_zone
 from partition.undo.tiles import is_chunk, reversed_tiles
 
-CLEANUP_HANDLERS = ("logout", "room.close")
-"""The server deletes the objects of guests and rooms in these handlers. That is never undone."""
+if TYPE_CHECKING:
+    from connserver.admin.client import Admin
+    from connserver.admin.history.reading import HistoryReader
+
 UNFINISHED = "is not finished: one of its calls is in flight or parked"
 
 Cause = Literal["excluded", "payment", "purchase", "protected", "erased", "conflict"]
@@ -42,7 +44,10 @@ Cause = Literal["excluded", "payment", "purchase", "protected", "erased", "confl
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The operator's choices; see the options of `cs-cluster undo`. `user` is a login name."""
+    """The operator's choices; see the options of `cs-cluster undo`. `user` is a login name.
+
+    `excluded` are actions, and `spared` are entities that the restore of an area leaves alone.
+    """
 
     excluded: frozenset[UUID] = frozenset()
     include_payments: bool = False
@@ -50,20 +55,31 @@ class Options:
     counters: frozenset[str] = frozenset()
     write_off: bool = False
     user: str = ""
+    spared: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class KeptAction:
     """An action that is not reversed, and why. For `counters`, see `Conflict`.
 
-    `debtor` is the user's own object or avatar, if that keeps the changes of others from being reversed.
+    It `is_forgivable` if a write-off would leave the conflicting change alone. It `can_write_off` if the
+    rest then restores something to others.
     """
 
     changes: list[Change]
     cause: Cause
     reason: str
     counters: tuple[str, ...] = ()
-    debtor: int = 0
+    is_forgivable: bool = False
+    can_write_off: bool = False
+
+
+class _Refusal(NamedTuple):
+    """Why changes cannot be reversed. A write-off would reverse the `rest`, and leave those `left`."""
+
+    kept: KeptAction
+    rest: Sequence[Change] = ()
+    left: Sequence[Change] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +87,8 @@ class ObjectUndo:
     """What happens to an object. `timers` names its pending timers.
 
     `before` equals `after` for an object of which only a timer changes. `entity` is the id of the entity
-    that the object is, or whose timer it is, or else 0.
+    that the object is, or whose timer it is, or else 0. For `volatile`, see `Step`; `newest` is then the key
+    of the last change that the plan knows. `remark` tells the operator more than the fields do.
     """
 
     image: Image
@@ -80,6 +97,9 @@ class ObjectUndo:
     rules: MergeRules
     timers: tuple[str, ...]
     entity: int = 0
+    volatile: tuple[Path, ...] | None = None
+    newest: tuple[int, ...] = ()
+    remark: str = ""
 
 
 @dataclass(slots=True)
@@ -91,6 +111,9 @@ class Plan:
 
     Two lists only inform the operator. `others` holds later changes of the same objects by other actions: the
     last one for each object, user and handler. `notes` holds warnings.
+
+    `remaining` describes what else is known to stay. After the execution, `recheck` returns more of it.
+    `area` names the area that is restored. `undone` then lists only the parts of actions that lie in it.
     """
 
     masking: Masking
@@ -101,6 +124,14 @@ class Plan:
     objects: list[ObjectUndo] = field(default_factory=list)
     others: list[Change] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    remaining: list[str] = field(default_factory=list)
+    recheck: Callable[[Admin, HistoryReader], list[str]] | None = None
+    area: str = ""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether nothing is known to stay."""
+        return not (self.stays or self.skipped or self.remaining)
 
 
 def plan_undo(
@@ -119,20 +150,51 @@ def plan_undo(
         if (row.called not in CLEANUP_HANDLERS or row.after) and not is_bookkeeping(row)
     )
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
-    actions = [rows for rows in actions if not _only_creates_avatar(rows)]
+    actions = [rows for rows in actions if not only_creates_avatar([row.recorded or row for row in rows])]
     add_timer_targets(actions, past)
     return _Planner(past, declarations, options, payments, unfinished, ignored).plan(actions)
 
 
-def _only_creates_avatar(rows: list[Change]) -> bool:
+def only_creates_avatar(rows: list[Change]) -> bool:
     """Whether an action is a player's first join, and changed nothing else. There is nothing to undo then."""
     avatars = {row.oid for row in rows if row.before is None and is_avatar_state(fields_of(row.after))}
     return all(timer_of(row).get("target", row.oid) in avatars for row in rows)
 
 
+def is_own(image: Image | None, name: str) -> bool:
+    """Whether an object is the user with this login name, or one of that user's avatars."""
+    if image is None or not name:
+        return False
+    user, fields = named_id("user", name), fields_of(image) or {}
+    return image.oid == user or (is_avatar_state(fields) and fields["user"] == format_oid(user))
+
+
+def volatile_paths(undo: ObjectUndo, changes: Iterable[Change]) -> tuple[Path, ...]:
+    """Return the values of an object that these changes set, and that its reversal can overwrite.
+
+    Counters and lists are left out unless the object is removed, because later changes merge with them.
+    """
+    paths: dict[Path, None] = {}
+    for change in changes:
+        before, after = fields_of(change.before), fields_of(change.after)
+        if not before or not after or is_chunk(change.kind, after):
+            continue
+        if undo.after is None:
+            paths |= {(name,): None for name in after if after[name] != before.get(name)}
+        else:
+            differences = other_differences(before, after, undo.rules)
+            paths |= {each.path: None for each in differences if isinstance(each.new, str | int | float)}
+    return tuple(paths)
+
+
+def _target_of(row: Change) -> int:
+    """Return the object whose timer a row changes, or 0."""
+    return row.binds or int(timer_of(row).get("target", 0))
+
+
 def _without_objects(rows: list[Change], oids: Collection[int]) -> list[Change]:
     """Leave out the changes of some objects and of their timers."""
-    return [row for row in rows if timer_of(row).get("target", row.oid) not in oids]
+    return [row for row in rows if (_target_of(row) or row.oid) not in oids]
 
 
 def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
@@ -148,7 +210,7 @@ def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
     return None if before == after else replace(row, before=replace_image(row.after, data=packb(before)))
 
 
-def _is_empty(row: Change) -> bool:
+def is_empty(row: Change) -> bool:
     """Whether a change left its object as it was, like those that `add_timer_targets` adds."""
     return row.before == row.after and not row.is_erased
 
@@ -201,9 +263,12 @@ class _Planner:
         self._objects: dict[int, _Tracked] = {}
         self._undone: set[UUID] = set()
         self._timers_run: set[int] = set()
+        self._spawned: set[int] = set()
 
     def plan(self, actions: Sequence[list[Change]]) -> Plan:
         """Return the plan for these actions."""
+        created = (row for rows in actions for row in rows if row.before is None)
+        self._spawned = {row.oid for row in created if is_entity_state(fields_of(row.after))}
         for rows in newest_first(actions):
             self._consider(rows)
         return self._finish()
@@ -212,16 +277,18 @@ class _Planner:
         """Reverse an action if possible. Newer actions on the same objects must have been considered."""
         skipped = {row.oid for row in rows if self._declarations.undo_policy(row.kind) == "skip"}
         reversible = _without_objects(rows, skipped)
-        kept = self._protection(rows, reversible) or self._reverse(rows, reversible)
-        while kept is not None and kept.debtor and self._options.write_off:
-            reversible = _without_objects(reversible, [kept.debtor])
-            kept = self._reverse(rows, reversible)
+        left = [row for row in rows if (_target_of(row) or row.oid) in skipped]
+        if (kept := self._protection(rows, reversible)) is None:
+            refusal = self._reverse(rows, reversible)
+            while refusal is not None and refusal.kept.can_write_off and self._options.write_off:
+                reversible, left = [*refusal.rest], [*left, *refusal.left]
+                refusal = self._reverse(rows, reversible)
+            kept = refusal.kept if refusal else None
         if kept is not None:
-            self._plan.stays.append(kept)
+            self._plan.stays.append(replace(kept, changes=[row.recorded or row for row in rows]))
             return
-        reversed_ids = {row.oid for row in reversible}
-        self._plan.skipped += [row for row in rows if row.oid not in reversed_ids and not _is_empty(row)]
-        if changed := [row for row in reversible if not _is_empty(row)]:
+        self._plan.skipped += [row for row in left if not is_empty(row)]
+        if changed := [row.recorded or row for row in reversible if row.recorded or not is_empty(row)]:
             self._plan.undone.append(changed)
 
     def _protection(self, rows: list[Change], reversible: list[Change]) -> KeptAction | None:
@@ -252,15 +319,14 @@ class _Planner:
 
     # --- reversing an action ---
 
-    def _reverse(self, action: list[Change], reversible: list[Change]) -> KeptAction | None:
+    def _reverse(self, action: list[Change], reversible: list[Change]) -> _Refusal | None:
         """Reverse these changes of an action, or else change nothing and return why."""
         rows = _net_changes(reversible)
-        own = {row.oid for row in rows if self._is_own(row)}
-        of_others = {row.oid for row in _without_objects(rows, own)}
+        own = {row.oid for row in rows if row.after and is_own(row.before, self._options.user or row.user)}
         # The user's own objects come last, because a write-off helps only if nothing else conflicts.
-        rows.sort(key=lambda row: row.oid not in of_others)
+        rows.sort(key=lambda row: (_target_of(row) or row.oid) in own)
         updated = {row.oid: replace(self._track(row.oid, row.before or row.after)) for row in rows}
-        timers = {row.oid: timer["target"] for row in rows if (timer := timer_of(row))}
+        timers = {row.oid: target for row in (*rows, *reversible) if (target := _target_of(row))}
         for row in rows:
             try:
                 if row.kind == TIMER:
@@ -269,23 +335,35 @@ class _Planner:
                     self._reverse_object(row, updated[row.oid], timers)
             except Conflict as conflict:
                 reason = f"{title(row.after or row.before)} {conflict}"
-                is_debt = of_others and row.oid not in of_others
-                debtor = timers.get(row.oid, row.oid) if is_debt else 0
-                return KeptAction(action, "conflict", reason, conflict.counters, debtor)
+                kept = KeptAction(action, "conflict", reason, conflict.counters)
+                return self._with_write_off(kept, reversible, row, conflict, own)
         self._objects |= updated
-        self._undone.update(row.action for row in rows)
+        self._undone.add(action[0].action)
         self._timers_run.update(row.oid for row in rows if timer_of(row).get("method") == row.called)
-        for oid, target in timers.items():
-            self._track(target).timers.add(oid)
+        for oid in timers.keys() & updated.keys():
+            self._track(timers[oid]).timers.add(oid)
         return None
 
-    def _is_own(self, row: Change) -> bool:
-        """Whether a row changes the user object or an avatar of the user whose actions are undone."""
-        name, fields = self._options.user or row.user, fields_of(row.before) or {}
-        if not name or row.before is None or row.after is None:
-            return False
-        user = named_id("user", name)
-        return row.oid == user or (is_avatar_state(fields) and fields["user"] == format_oid(user))
+    def _with_write_off(
+        self, kept: KeptAction, reversible: list[Change], row: Change, conflict: Conflict, own: set[int]
+    ) -> _Refusal:
+        """Work out what is left of an action without the change that conflicts, if that can be written off.
+
+        It can if it is the user's own, if its tiles were rebuilt, or if the user's entity is gone already.
+        """
+        holder = _target_of(row) or row.oid
+        rest = _without_objects(reversible, [holder])
+        left = [each for each in reversible if (_target_of(each) or each.oid) == holder]
+        if isinstance(conflict, TilesChanged) and row.after is not None:
+            removed = (each for each in rest if each.after is None and each.oid not in self._spawned)
+            if any(is_entity_state(fields_of(each.before)) for each in removed):
+                return _Refusal(kept)  # an entity would return inside what was built
+            rebuilt, others = split_tiles(row, conflict.tiles)
+            rest, left = (rest if is_bookkeeping(others) else [*rest, others]), [rebuilt]
+        elif holder not in own and not (holder in self._spawned and self._track(holder).state is None):
+            return _Refusal(kept)
+        helps = any(each.kind != TIMER and not is_empty(each) for each in _without_objects(rest, own))
+        return _Refusal(replace(kept, is_forgivable=True, can_write_off=helps), rest, left)
 
     @staticmethod
     def _reverse_timer(row: Change, timer: _Tracked) -> None:
@@ -300,7 +378,7 @@ class _Planner:
             raise Conflict("was stored by another version of its plugin")
         before, after = self._fields(row.before), self._fields(row.after)
         if is_chunk(row.kind, after or before):
-            self._check_tiles(row)
+            self._check_tiles(row, tracked.state)
             tracked.state = reversed_tiles(tracked.state, after, before)
             return
         if is_entity_state(after or before):
@@ -322,12 +400,15 @@ class _Planner:
         except Conflict as conflict:
             raise Conflict(f"{conflict}, apart from what was paid for later", conflict.counters) from None
 
-    def _check_tiles(self, row: Change) -> None:
+    def _check_tiles(self, row: Change, present: Fields | None) -> None:
         if row.oid not in self._tiles:
-            self._tiles[row.oid] = TileHistory(self._past.changes(row.oid))
-        self._tiles[row.oid].check_unchanged_since(
-            row, lambda action: action in self._undone or action in self._ignored
-        )
+            self._tiles[row.oid] = TileHistory(
+                self._past,
+                row.oid,
+                is_undone=lambda action: action in self._undone or action in self._ignored,
+                exists=lambda entity: self._track(entity).state is not None,
+            )
+        self._tiles[row.oid].check_unchanged_since(row, present)
 
     def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
         if not self._declarations.follows_entities:
@@ -359,7 +440,9 @@ class _Planner:
         )
         if tracked.image is not None and tracked.image.kind == TIMER:
             for change in self._past.changes(oid):
-                tracked.changed_by.setdefault(change.action, change.position)
+                # A timer that just repeats says nothing about the fields of its object.
+                if change.user or timer_of(change).get("arguments"):
+                    tracked.changed_by.setdefault(change.action, change.position)
         else:
             tracked.timers.update(self._past.timers_of(oid))
             paid = (change for change in self._payments.changes if change.oid == oid and not change.is_erased)
@@ -404,7 +487,13 @@ class _Planner:
                         tracked.image, tracked.present, tracked.state, rules, names, self._entity_of(oid)
                     )
                 )
-        self._plan.notes += self._transient_notes()
+        self._plan.remaining += [
+            f"The timer {timer['name']} is restored and runs again, because the action that set it stays."
+            for oid in sorted(self._timers_run & changed)
+            if (timer := self._objects[oid].state) is not None
+        ]
+        kinds = {row.kind for rows in self._plan.undone for row in rows}
+        self._plan.notes += transient_notes(self._declarations, kinds)
         return self._plan
 
     def _entity_of(self, oid: int) -> int:
@@ -413,16 +502,6 @@ class _Planner:
         if image is not None and image.kind == TIMER:
             return self._entity_of(fields["target"])
         return oid if is_entity_state(fields) else 0
-
-    def _transient_notes(self) -> list[str]:
-        """Name the fields that the undone actions may also have changed, but that have no history."""
-        kinds = {row.kind for rows in self._plan.undone for row in rows}
-        return [
-            f"Undo does not restore the transient and fast fields of {name} ({', '.join(kind.transients)}), "
-            "because they have no history. What these actions changed in them stays."
-            for name, kind in sorted(self._declarations.kinds.items())
-            if name in kinds and kind.transients
-        ]
 
     def _repeating_timers(self, target: _Tracked, changed: set[int]) -> set[int]:
         """Find the timers that can just go on: they set themselves again, and only counters are restored.
@@ -443,6 +522,16 @@ class _Planner:
         }
 
 
+def transient_notes(declarations: Declarations, kinds: Collection[str]) -> list[str]:
+    """Name the fields that the undone actions may also have changed, but that have no history."""
+    return [
+        f"Undo does not restore the transient and fast fields of {name} ({', '.join(kind.transients)}), "
+        "because they have no history. What these actions changed in them stays."
+        for name, kind in sorted(declarations.kinds.items())
+        if name in kinds and kind.transients
+    ]
+
+
 def _is_same_call(first: Fields | None, second: Fields | None) -> bool:
     return first is not None and second is not None and {**first, "due": 0} == {**second, "due": 0}
 
@@ -461,7 +550,7 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
     """
     timers_by_target: dict[int, list[tuple[Change, list[Change]]]] = {}
     for rows in actions:
-        by_target = {timer["target"]: row for row in rows if (timer := timer_of(row))}
+        by_target = {target: row for row in rows if (target := _target_of(row))}
         for target in by_target.keys() - {row.oid for row in rows}:
             timers_by_target.setdefault(target, []).append((by_target[target], rows))
     for target, timers in timers_by_target.items():
@@ -471,4 +560,5 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
             while change is not None and change.position > timer_change.position:
                 state, change = change.before, next(newer, None)
             if state is not None:
-                rows.append(replace(timer_change, oid=target, before=state, after=state))
+                empty = replace(timer_change, oid=target, before=state, after=state, recorded=None, binds=0)
+                rows.append(empty)

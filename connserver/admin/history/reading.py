@@ -16,8 +16,10 @@ from uuid import UUID
 from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
 from connserver.admin.history.change import Change, fields_of, timer_of
+from connserver.admin.history.consequences import find_consequences
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import EntityHistory, is_entity_state
+from connserver.admin.history.lineage import Lineage
 from connserver.admin.polling import Clock, attempts
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
@@ -97,6 +99,15 @@ WHERE run.action = ANY(%s) AND run.kind = '{TIMER}' AND run.depth = 0 AND run.us
     AND run.called <> 'ctx.timer' AND (setter.op, setter.number) < (run.op, run.number)
 """
 """A timer is deleted in the first transaction of the action that it starts."""
+READ_CHANGED: Final = f"""
+SELECT oid FROM history WHERE oid BETWEEN %(first)s AND %(last)s AND at > %(since)s AND round <= %(round)s
+GROUP BY oid
+HAVING NOT (array_agg(former IS NULL AND patch IS NULL ORDER BY op, number))[1]
+    OR bool_or(called = '{HANDOVER}' AND kind <> '{TIMER}')
+    OR EXISTS (SELECT FROM objects WHERE objects.oid = history.oid)
+    OR EXISTS (SELECT FROM newer WHERE newer.oid = history.oid AND data IS NOT NULL)
+ORDER BY oid
+"""
 READ_ERASED: Final = """
 SELECT 1 FROM history JOIN unnest(%s::bigint[], %s::uuid[]) AS wanted (oid, action) USING (oid, action)
 WHERE patch = ''::bytea OR user_name = %s LIMIT 1
@@ -138,6 +149,7 @@ class HistoryReader:
             row = connection.execute("SELECT complete FROM cluster").fetchone()
             assert row is not None
             self._round = row[0]
+        self.lineage = Lineage(self, connection, self._round)
 
     def start_of(self, groups: Iterable[int]) -> datetime:
         """Return the time since which all changes in these groups are known."""
@@ -150,7 +162,7 @@ class HistoryReader:
         """Return the newest state of an object, or None if it does not exist."""
         if oid in self._timer_owners:
             return next((timer for timer in self._timer_owners[oid].timers() if timer.oid == oid), None)
-        entity = self._entity(oid)
+        entity = self.entity(oid)
         return self.stored_image(oid) if entity is None else entity.image()
 
     def images(self, first: int, last: int, kinds: Iterable[str]) -> list[Image]:
@@ -165,7 +177,7 @@ class HistoryReader:
 
     def timers_of(self, oid: int) -> list[int]:
         """Return the ids of an object's pending timers."""
-        entity = self._entity(oid)
+        entity = self.entity(oid)
         if entity is None:
             return [timer.oid for timer in self.stored_timers(oid)]
         timers = {timer.oid: entity for timer in entity.timers()}
@@ -176,10 +188,10 @@ class HistoryReader:
         """Yield the known changes of an object, newest first."""
         if oid in self._timer_owners:
             return iter(self._timer_owners[oid].timer_changes(oid))
-        entity = self._entity(oid)
+        entity = self.entity(oid)
         return self.stored_changes(oid) if entity is None else entity.changes()
 
-    def _entity(self, oid: int) -> EntityHistory | None:
+    def entity(self, oid: int) -> EntityHistory | None:
         """Return the history of the entity that has this id or had this body, or None for other objects."""
         if oid not in self._entities:
             states = chain([self.stored_image(oid)], (row.before for row in self.stored_changes(oid)))
@@ -205,12 +217,16 @@ class HistoryReader:
 
     def stored_timers(self, oid: int) -> list[Image]:
         """Return the pending timers of an id, which are stored in its partition."""
-        first = object_id(partition_of(oid), 0)
-        if first not in self._timers:
-            by_target = self._timers[first] = {}
-            for timer in self.images(first, first + LOCALS - 1, [TIMER]):
+        if (partition := partition_of(oid)) not in self._timers:
+            by_target = self._timers[partition] = {}
+            for timer in self.timers_in(partition):
                 by_target.setdefault((fields_of(timer) or {}).get("target", 0), []).append(timer)
-        return self._timers[first].get(oid, [])
+        return self._timers[partition].get(oid, [])
+
+    def timers_in(self, partition: int) -> list[Image]:
+        """Return the pending timers of a partition."""
+        first = object_id(partition, 0)
+        return self.images(first, first + LOCALS - 1, [TIMER])
 
     def stored_changes(self, oid: int) -> Iterator[Change]:
         """Yield the rows of an id, newest first."""
@@ -260,7 +276,7 @@ class HistoryReader:
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
         """Return an object's last changes, oldest first, and whether there are earlier ones."""
         newest = list(islice(self.changes(oid), limit + 1))
-        return newest[:limit][::-1], len(newest) > limit
+        return self.lineage.attributed(newest[:limit][::-1]), len(newest) > limit
 
     def last_payments(self, user: int, limit: int) -> tuple[list[Change], bool]:
         """Return all changes of the last payments by or to a user, and whether there are earlier ones."""
@@ -270,13 +286,26 @@ class HistoryReader:
         return self.changes_by(actions[:limit]), len(actions) > limit
 
     def last_actions(self, user: int, since: datetime | None, limit: int) -> tuple[list[Change], bool]:
-        """Return all changes of a user's last actions, and whether there are earlier actions."""
+        """Return all changes of a user's last actions and their consequences, and whether there are more."""
         actions = self.actions_of(user, since or EARLIEST, limit + 1, include_penalties=True)
-        return self.changes_by(actions[:limit]), len(actions) > limit
+        found = find_consequences(self, actions[:limit], limit)
+        changes = self.changes_by({*actions[:limit], *found.roots})
+        return self.lineage.attributed(changes), len(actions) > limit or bool(found.unfollowed)
+
+    def author_of(self, change: Change) -> str:
+        """Return the user to whom a change belongs, or "" for the server."""
+        return self.lineage.attributed([change])[0].user
+
+    def changed_in(self, partition: int, since: datetime) -> list[int]:
+        """Return a partition's stored ids that have changed, except those that have only come and gone."""
+        first = object_id(partition, 0)
+        arguments = {"first": to_bigint(first), "last": to_bigint(first + LOCALS - 1), "since": since}
+        rows = self._connection.execute(READ_CHANGED, {**arguments, "round": self._round})
+        return [from_bigint(oid) for (oid,) in rows]
 
     def state(self, oid: int, at: datetime) -> Image | None:
         """Return an object as it was at a time. Raises ClusterError if the history starts later."""
-        self.require_since(self.groups if self._entity(oid) else [self.groups.of(oid)], at)
+        self.require_since(self.groups if self.entity(oid) else [self.groups.of(oid)], at)
         image = self.image(oid)
         for change in self.changes(oid):
             if change.at <= at:
@@ -324,14 +353,14 @@ class HistoryReader:
         )
         wanted: dict[int, set[tuple[int, ...]]] = {}
         for number, *position in rows:
-            entity = self._entity(stored := from_bigint(number))
+            entity = self.entity(stored := from_bigint(number))
             wanted.setdefault(entity.oid if entity else stored, set()).add((stored, *position))
         changes = []
         for oid, keys in wanted.items():
             others_left = 0 if others is None else MAX_OTHERS
             for change in self._changes_back_to(oid, keys):
                 if change.key in keys:
-                    changes += self._with_entity_timers(change)
+                    changes += self.with_entity_timers(change)
                 elif others is not None and others_left > 0 and change.called != HANDOVER:
                     others.append(change)
                     others_left -= 1
@@ -346,9 +375,9 @@ class HistoryReader:
             if not missing:
                 return
 
-    def _with_entity_timers(self, change: Change) -> list[Change]:
+    def with_entity_timers(self, change: Change) -> list[Change]:
         """Give an entity's timer its lasting id, and add the timers that an entity's removal cancelled."""
-        entity = self._entity(timer_of(change).get("target", change.oid))
+        entity = self.entity(timer_of(change).get("target", change.oid))
         if entity is None:
             return [change]
         if change.kind == TIMER:
@@ -361,7 +390,7 @@ class HistoryReader:
     def changes_of(self, oid: int, actions: Collection[UUID]) -> list[Change]:
         """Return the changes that these actions made to one object, newest first."""
         query = "SELECT count(*) FROM history WHERE oid = ANY(%s) AND action = ANY(%s) AND round <= %s"
-        ids = [*map(to_bigint, [oid, *self.bodies_of(oid)] if self._entity(oid) else [oid])]
+        ids = [*map(to_bigint, [oid, *self.bodies_of(oid)] if self.entity(oid) else [oid])]
         ((count,),) = self._connection.execute(query, (ids, list(actions), self._round))
         return list(islice((change for change in self.changes(oid) if change.action in actions), count))
 
@@ -373,7 +402,7 @@ class HistoryReader:
         actions: dict[int, set[UUID]] = {}
         changes = sorted(changes, key=lambda change: change.position)
         for body in {change.stored_as for change in changes if change.stored_as and change.kind != TIMER}:
-            self._entity(body)  # which spares the search for it
+            self.entity(body)  # which spares the search for it
         for change in changes:
             oid, (stored, *position) = change.oid, change.key
             if oid in actions:

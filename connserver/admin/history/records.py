@@ -74,6 +74,8 @@ class PlannedChange(AdminRecord):
     after: GameFields | None
     object: str
     what: str
+    remark: str
+    """For an entity in a restored area: where it is, what it holds, and what is duplicated or lost."""
 
 
 class KeptActionRow(AdminRecord):
@@ -95,6 +97,9 @@ class PlanSummary(AdminRecord):
     objects: list[PlannedChange]
     skipped: list[ChangeRow]
     stays: list[KeptActionRow]
+    remaining: list[str]
+    notes: list[str]
+    area: str
 
 
 def object_at(history: HistoryReader, oid: int, at: datetime) -> StoredObject:
@@ -140,7 +145,7 @@ def summarize(plan: Plan, undo: UUID | None = None) -> PlanSummary:
     """Describe a plan, with its oldest actions first."""
     return PlanSummary(
         undo=None if undo is None else str(undo),
-        complete=not plan.stays and not plan.skipped,
+        complete=plan.is_complete,
         undone=[change_row(change) for action in reversed(plan.undone) for change in action],
         objects=planned_changes(plan),
         skipped=[change_row(change) for change in reversed(plan.skipped)],
@@ -150,6 +155,9 @@ def summarize(plan: Plan, undo: UUID | None = None) -> PlanSummary:
             )
             for kept in reversed(plan.stays)
         ],
+        remaining=[*plan.remaining],
+        notes=plan.notes,
+        area=plan.area,
     )
 
 
@@ -169,6 +177,7 @@ def _planned_change(undo: ObjectUndo, masking: Masking) -> PlannedChange:
         after=after,
         object=title(image),
         what=what,
+        remark=undo.remark,
     )
 
 

@@ -11,16 +11,19 @@ from uuid import UUID
 from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.history.change import Change
+from connserver.admin.history.consequences import Consequences, find_consequences
 from connserver.admin.history.payments import find_payments
-from connserver.admin.history.plan import KeptAction, Options, Plan, plan_undo
+from connserver.admin.history.plan import Options, Plan, plan_undo
 from connserver.admin.history.reading import HistoryReader, open_history
-from connserver.admin.history.timer_runs import find_timer_runs
+from connserver.admin.history.ties import Ties
 from connserver.admin.history.unfinished import unfinished_actions
 from connserver.admin.times import action_start, format_time
 from connserver.admin.users import find_user, login_name_of
 from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, ListUndos, UndoState
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
+from connserver.util.quantities import counted
+from partition.objects.kinds import TIMER
 
 MAX_LISTED_OTHERS: Final = 20
 
@@ -29,7 +32,7 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
     """Plan to undo the actions by and on a user that began after `since`."""
     with open_history(admin, consistent=True) as history:
         login = login_name_of(admin, user)
-        selection, notes = _Selection(admin, history, replace(options, user=login)), []
+        selection, notes = Selection(admin, history, replace(options, user=login)), []
         history_start = history.start_of(history.groups)
         if history_start > since:
             notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
@@ -43,11 +46,10 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
             )
         if not actions and find_user(admin, user) is None:
             notes.append(
-                f"There is no user {user}, and the history has no action under that name: check the name."
+                f"There is no user {user}, and the history has no action under that name: check the name. "
+                "The actions of a deleted user are anonymous, but an area can be restored without a name."
             )
-        others: list[Change] = []
-        changes = history.changes_by(in_effect, others)
-        plan = selection.plan(changes, others)
+        plan = selection.plan(actions, set(in_effect))
     plan.notes = notes + plan.notes
     return plan
 
@@ -55,19 +57,21 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
 def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
     """Plan to undo a single action, which may itself be an undo."""
     with open_history(admin, consistent=True) as history:
-        selection = _Selection(admin, history, options)
+        selection = Selection(admin, history, options)
         if action in selection.undone:
             raise ClusterError(f"the action {action} has already been undone")
         history.require_since(history.groups, action_start(action))
-        others: list[Change] = []
-        changes = history.changes_by([action], others)
-        if not changes:
+        if not history.has_action(action):
             raise ClusterError(f"the history has no action {action}")
-        return selection.plan(changes, others)
+        # Undoing only the run of a player's timer would restore the timer, and so repeat the run.
+        setter = history.lineage.setter_of(action)
+        if setter is not None and setter.user_oid and setter.action not in selection.ignored:
+            action = setter.action
+        return selection.plan([action], {action}, of_server=True)
 
 
-class _Selection:
-    """What both kinds of plan need from the running cluster.
+class Selection:
+    """What all kinds of plan need from the running cluster.
 
     `undone` maps actions to the undos that reversed them. `ignored` holds those actions, and all undos.
     """
@@ -81,40 +85,65 @@ class _Selection:
         self.undone = _undone_actions(undos)
         self.ignored = self.undone.keys() | {UUID(bytes=undo.action) for undo in undos}
 
-    def plan(self, changes: list[Change], others: list[Change]) -> Plan:
-        """Plan to reverse `changes`. `others` are the later changes of the same objects by other actions."""
-        history = self._history
-        setters = find_timer_runs(history, changes, self.ignored)
-        changes = sorted(changes + history.changes_by(setters, others), key=lambda change: change.action)
-        plan = self._plan_with_runs(changes, setters)
-        unlisted = self.ignored | {change.action for change in changes}
-        latest = {
-            (change.oid, change.user, change.called): change
-            for change in sorted(others, key=lambda change: change.at)
-            if change.action not in unlisted and history.image(change.oid) is not None
-        }
-        plan.others = sorted(latest.values(), key=lambda change: change.at)[-MAX_LISTED_OTHERS:]
-        return plan
-
-    def _plan_with_runs(self, changes: list[Change], setters: dict[UUID, UUID]) -> Plan:
-        """Keep the runs of timers whose `setters` stay, because a restored timer would just fire again."""
-        history, options = self._history, self._options
+    def plan(self, actions: list[UUID], chosen: set[UUID], *, of_server: bool = False) -> Plan:
+        """Plan to reverse the `chosen` among these actions, and whatever any of them has led to."""
+        history, ignored, others = self._history, self.ignored - chosen, list[Change]()
+        limit = MAX_UNDO_ACTIONS - len(chosen)
+        found = find_consequences(
+            history, actions, limit, ignored=ignored, of_server=of_server, for_undo=True
+        )
+        selected = chosen | (found.roots.keys() - ignored)
+        changes = history.lineage.attributed(history.changes_by(selected, others))
         unfinished = unfinished_actions(history, self._parked_calls)
         payments = find_payments(history, changes, self.undone)
-        stays: dict[UUID, KeptAction] = {}
-        while True:
-            plan = plan_undo(
-                changes, history, history.declarations, options, payments, unfinished, self.ignored
+        ties = Ties(history, changes, chosen, found, self._options)
+        plan = ties.plan(
+            lambda rows, options: plan_undo(
+                rows, history, history.declarations, options, payments, unfinished, self.ignored
             )
-            # An action's first reason is the one that the operator can act on.
-            plan.stays = [stays.setdefault(kept.changes[0].action, kept) for kept in plan.stays]
-            undone = {rows[0].action: rows for rows in plan.undone}
-            for run, setter in setters.items():
-                if setter in stays and run in undone:
-                    stays[run] = KeptAction(undone[run], "conflict", "ran a timer of an action that stays")
-            if undone.keys().isdisjoint(stays):
-                return plan
-            options = replace(options, excluded=options.excluded.union(stays))
+        )
+        if not history.declarations.has_undo_transactions:
+            plan.remaining += _unrecorded_acts(changes, found)
+        elif live := ties.live_roots(plan):
+            plan.objects = ties.with_volatile(plan)
+            removed = {each.image.oid for each in plan.objects if each.after is None}
+            plan.recheck = lambda _, later: _late_consequences(later, live, found, removed)
+        plan.others = self._latest(others, self.ignored | selected)
+        return plan
+
+    def _latest(self, others: list[Change], unlisted: set[UUID]) -> list[Change]:
+        """Return the last change that each other user and handler has made to each object."""
+        history = self._history
+        others = [each for each in others if each.action not in unlisted and history.image(each.oid)]
+        latest = {
+            (change.oid, change.user, change.called): change
+            for change in sorted(history.lineage.attributed(others), key=lambda change: change.at)
+        }
+        return sorted(latest.values(), key=lambda change: change.at)[-MAX_LISTED_OTHERS:]
+
+
+def _unrecorded_acts(changes: list[Change], found: Consequences) -> list[str]:
+    kinds = sorted({change.kind for change in changes if change.oid in found.active})
+    return [
+        f"What the spawned {kind} did by itself, as in `think`, stays. The history records that only after "
+        "`cs-cluster upgrade --finish`; then restore the area."
+        for kind in kinds
+    ]
+
+
+def _late_consequences(
+    history: HistoryReader, roots: set[UUID], known: Consequences, removed: set[int]
+) -> list[str]:
+    """Report what timers and entities have done between the plan and its execution."""
+    found = find_consequences(history, roots, len(known.roots) + MAX_UNDO_ACTIONS, of_server=True)
+    changes = history.changes_by(found.roots.keys() - known.roots.keys())
+    late = {each.action for each in changes if each.kind != TIMER and each.oid not in removed}
+    if not late and not found.unfollowed:
+        return []
+    return [
+        f"Timers or entities went on after the plan was made, with {counted(len(late), 'more action')}; run "
+        "the command again."
+    ]
 
 
 def _check_request(history: HistoryReader, options: Options) -> None:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 from uuid import UUID
 
+from msgpack import packb
 from msgspec import DecodeError
 
-from connserver.admin.history.change import Change, fields_of
+from connserver.admin.history.change import Change, Past, fields_of
 from connserver.cluster.admin_api.base import GameFields
+from connserver.protocol.records import replace as replace_image
 from connserver.util.quantities import counted
-from connserver.world.maps.chunks import read_blockers, read_ground
+from connserver.world.maps.chunks import CHUNK_AREA, pack_changes, read_blockers, read_changes, read_ground
 from partition.undo.links import Conflict
 from partition.undo.reversal import Fields
 from partition.undo.tiles import Tile, changed_tiles, describe_tile, is_chunk
@@ -22,51 +25,104 @@ from partition.undo.tiles import Tile, changed_tiles, describe_tile, is_chunk
 MAX_DESCRIBED_TILES: Final = 3
 ORIGINAL: Final = "original"
 """Stands for a tile of the map's file, which the history does not have."""
-ANY_LAYER: Final = ""
-"""The layer of a blocking entity, which competes with all layers for its tile."""
+REPORTED: Final = "world.blockers"
+"""The cause of a change in which a zone reports whether its entities block."""
+
+
+class TilesChanged(Conflict):
+    """Some `tiles` of a change cannot be reversed. The others could be."""
+
+    def __init__(self, reason: str, tiles: Collection[Tile]) -> None:
+        super().__init__(reason)
+        self.tiles = tiles
 
 
 class TileHistory:
-    """The change history of each tile in a chunk. `changes` yields the chunk's changes, newest first.
+    """The change history of each tile in a chunk.
 
     Comparing IDs is not enough: a player may have replaced a griefer's wall with one of their own.
     """
 
-    def __init__(self, changes: Iterator[Change]) -> None:
-        self._unread = changes
-        self._next = next(changes, None)
+    def __init__(
+        self, past: Past, oid: int, is_undone: Callable[[UUID], bool], exists: Callable[[int], bool]
+    ) -> None:
+        self._past = past
+        self._is_undone = is_undone
+        self._exists = exists
+        self._unread = past.changes(oid)
+        self._next = next(self._unread, None)
         self._by_tile: dict[int, dict[str, list[Change]]] = {}
+        self._built: dict[int, list[tuple[Change, int]]] = {}
+        """By index, the spawns of blocking entities, each with its entity."""
         self._deletions: list[Change] = []
 
-    def check_unchanged_since(self, row: Change, is_undone: Callable[[UUID], bool]) -> None:
-        """Raise Conflict if an action that stays has changed one of this row's tiles later."""
+    def check_unchanged_since(self, row: Change, present: Fields | None) -> None:
+        """Raise Conflict if an action that stays has built on one of this row's tiles later."""
+        self._read_back_to(row)
+        if self._first_kept(self._deletions, row):
+            raise Conflict("was reset since")
+        before, after = fields_of(row.before), fields_of(row.after)
+        chunk, different = after or before or {}, changed_tiles(after, present)
+
+        def obstacle(index: int, layers: Iterable[str]) -> str:
+            for layer in layers:
+                if kept := self._first_kept(self._by_tile.get(index, {}).get(layer, []), row):
+                    return self._describe(describe_tile(chunk, (layer, index)), kept)
+            for spawn, entity in reversed(self._built.get(index, ())):
+                if spawn.position > row.position and spawn.action != row.action and self._exists(entity):
+                    return self._describe(describe_tile(chunk, ("the entity at", index)), spawn)
+            return ""
+
+        for _, index in blocked_only_in(before, after):
+            if reason := obstacle(index, [layer for layer, other in different if other == index]):
+                raise Conflict(reason)
+        reasons = {}
+        for tile, (_, new) in changed_tiles(before, after).items():
+            # Whatever has come and gone on a tile that is still bare is no reason to leave it so.
+            is_bare = not new and tile not in different
+            if reason := obstacle(tile[1], () if is_bare else tile[:1]):
+                reasons[tile] = reason
+            elif tile in different and present is not None and after is not None:
+                reasons[tile] = f"has a different tile at {describe_tile(chunk, tile)} now"
+        if reasons:
+            raise TilesChanged(next(iter(reasons.values())), reasons)
+
+    def _read_back_to(self, row: Change) -> None:
         while (change := self._next) is not None and change.position > row.position:
             if change.after is None:
                 self._deletions.append(change)
             elif not change.is_erased:
                 before, after = fields_of(change.before), fields_of(change.after)
-                # The server reports each door that closes, but a spawn is part of its player's action.
-                built = _blocked_only_in(after, before) if change.user else []
-                for layer, index in (*changed_tiles(before, after), *built):
+                for layer, index in changed_tiles(before, after):
                     self._by_tile.setdefault(index, {}).setdefault(layer, []).append(change)
+                # The server reports each door that closes, but a spawn is part of its handler's action.
+                for entity, index in blocked_only_in(after, before) if change.called != REPORTED else ():
+                    self._built.setdefault(index, []).append((change, entity))
             self._next = next(self._unread, None)
 
-        def first_kept(changes: list[Change]) -> Change | None:
-            while changes and is_undone(changes[-1].action):  # or toggling one tile would take quadratic time
-                changes.pop()
-            later = (each for each in reversed(changes) if each.position > row.position)
-            return next(
-                (each for each in later if each.action != row.action and not is_undone(each.action)), None
-            )
+    def _first_kept(self, changes: list[Change], row: Change) -> Change | None:
+        while changes and self._is_undone(changes[-1].action):  # or toggling a tile would take quadratic time
+            changes.pop()
+        later = (each for each in reversed(changes) if each.position > row.position)
+        return next(
+            (each for each in later if each.action != row.action and not self._is_undone(each.action)), None
+        )
 
-        if first_kept(self._deletions):
-            raise Conflict("was reset since")
-        before, after = fields_of(row.before), fields_of(row.after)
-        for layer, index in (*changed_tiles(before, after), *_blocked_only_in(before, after)):
-            for other, changes in self._by_tile.get(index, {}).items():
-                if (layer == other or ANY_LAYER in (layer, other)) and (kept := first_kept(changes)):
-                    where = describe_tile(after or before or {}, (other or "the entity at", index))
-                    raise Conflict(f"has a later change of {where} by {kept.user or 'the server'}")
+    def _describe(self, where: str, later: Change) -> str:
+        return f"has a later change of {where} by {self._past.author_of(later) or 'the server'}"
+
+
+def split_tiles(row: Change, tiles: Collection[Tile]) -> tuple[Change, Change]:
+    """Split the change of a chunk into that of these tiles, and the rest, which follows it."""
+    assert row.after is not None
+    before, after = fields_of(row.before), fields_of(row.after) or {}
+    changes = read_changes(after["changes"])
+    for (layer, index), (old, _) in changed_tiles(before, after).items():
+        if (layer, index) not in tiles:
+            changes.setdefault(layer, [None] * CHUNK_AREA)[index] = old
+    fields = {**after, "changes": pack_changes(changes), "blockers": _blockers(before)}
+    middle = replace_image(row.after, data=packb(fields))
+    return replace(row, after=middle), replace(row, before=middle)
 
 
 def is_bookkeeping(row: Change) -> bool:
@@ -77,7 +133,7 @@ def is_bookkeeping(row: Change) -> bool:
         and is_chunk(row.kind, after)
         and before.get("ground", b"") in (b"", after["ground"])
         and before.get("changes", b"") == after["changes"]
-        and not _blocked_only_in(before, after)
+        and not blocked_only_in(before, after)
     )
 
 
@@ -85,12 +141,12 @@ def _blockers(chunk: Fields | None) -> bytes:
     return bytes((chunk or {}).get("blockers", b""))
 
 
-def _blocked_only_in(chunk: Fields | None, other: Fields | None) -> list[Tile]:
-    """Return the tiles of the blocking entities that one state of a chunk has and another lacks."""
+def blocked_only_in(chunk: Fields | None, other: Fields | None) -> list[tuple[int, int]]:
+    """Return each blocking entity that one state of a chunk has and another lacks, with each of its tiles."""
     if _blockers(chunk) == _blockers(other):
         return []
     ours, theirs = read_blockers(_blockers(chunk)), read_blockers(_blockers(other))
-    return [(ANY_LAYER, index) for oid in sorted(ours.keys() - theirs.keys()) for index in ours[oid][1]]
+    return [(oid, index) for oid in sorted(ours.keys() - theirs.keys()) for index in ours[oid][1]]
 
 
 def describe_tiles(

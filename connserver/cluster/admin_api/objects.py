@@ -162,6 +162,8 @@ class DeclaredKind(AdminRecord):
     undo: str = fallback("reverse")
     transients: list[str] = fallback([])
     """The names of its transient and fast fields."""
+    is_active: bool = fallback(True)
+    """For an entity, whether it acts by itself: it has `think`, `on_arrive` or an area handler."""
 
 
 class KindDetails(AdminRecord):
@@ -176,6 +178,8 @@ class KindDetails(AdminRecord):
     sensitive: dict[str, list[str]]
     follows_entities: bool = fallback(False)
     """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
+    has_undo_transactions: bool = fallback(False)
+    """Whether the cluster is at `FeatureLevel.RETRIES`, which `BeginUndo` and `Caller.source` need."""
     renamed: dict[str, str] = fallback({})
     """The stored name of each kind that was renamed."""
 
@@ -326,10 +330,15 @@ class ObjectReversal(AdminRecord, omit_defaults=True):
     timers: tuple[str, ...] = ()
     has_timer: bool = False
     entity: int = 0
+    volatile: list[list[GameValue]] | None = None
 
 
 class BeginUndo(Request[Empty]):
-    """Begin an undo in the group of its first object. Repeating the request begins nothing new."""
+    """Begin an undo. Repeating the request begins nothing new.
+
+    One that `is_transaction` needs `FeatureLevel.RETRIES`, and begins in the group of the first partition.
+    Any other begins in the group of its first object.
+    """
 
     command = Command("worker.undo", RunsOn.PRIMARY, mutates=True)
     group: int
@@ -341,6 +350,7 @@ class BeginUndo(Request[Empty]):
     """The actions that it reverts."""
     reversals: Annotated[list[ObjectReversal], Meta(min_length=1, max_length=MAX_UNDO_OBJECTS)]
     operator: UserName = ""
+    is_transaction: bool = False
 
 
 class UndoState(AdminRecord):

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
-from connserver.cluster.admin_api.base import AdminRecord, Command, Request, RunsOn, ShortText
+from msgspec import Meta
+
+from connserver.cluster.admin_api.base import AdminRecord, Command, Oid, Request, RunsOn, ShortText
+from connserver.limits import ADMIN_ROWS
 
 UNKNOWN_TILE: Final = "?"
 
@@ -70,3 +73,54 @@ class GetMapOutline(Request[MapOutline]):
     group: int
     world: ShortText
     map: ShortText
+
+
+class AreaLayout(AdminRecord):
+    """An area, cut to its map. `corners` are its first and last square, in the units of handlers.
+
+    Its objects are stored in `partitions`. `now` is the Unix time, and world time is `world_offset` ahead.
+    """
+
+    world: str
+    map: str
+    place: str
+    corners: tuple[int, int, int, int]
+    is_whole: bool
+    resolution: int
+    partitions: list[int]
+    chunk_kind: str
+    entity_kinds: list[str]
+    """Without avatars and projectiles."""
+    blocking_kinds: list[str]
+    now: float
+    world_offset: float
+
+    def contains(self, x: int, y: int) -> bool:
+        """Whether a square lies in the area."""
+        left, top, right, bottom = self.corners
+        return left <= x <= right and top <= y <= bottom
+
+
+class DescribeArea(Request[AreaLayout]):
+    """Describe an area. The defaults are the only world, its first map, and all of that."""
+
+    command = Command("worker.area", RunsOn.PRIMARY, mutates=False)
+    group: int
+    world: ShortText = ""
+    map: ShortText = ""
+    instance: ShortText = ""
+    corners: tuple[int, int, int, int] | None = None
+
+
+class BodyPositions(AdminRecord):
+    """The positions of the bodies that the group has, by their ids."""
+
+    positions: dict[str, tuple[float, float]]
+
+
+class LocateBodies(Request[BodyPositions]):
+    """Read where entities are now, given the ids under which they are stored."""
+
+    command = Command("worker.positions", RunsOn.PRIMARY, mutates=False)
+    group: int
+    oids: Annotated[list[Oid], Meta(max_length=ADMIN_ROWS)]

@@ -43,9 +43,9 @@ const toggle = (query, name, item) => {
 };
 
 /** The arguments of `undo.plan` for an address. */
-const requestOf = ({ user, since, action, except, include, counters }) => ({
-  ...(action ? { action } : { user, since }),
-  ...(except && { excluded: itemsOf(except) }),
+const requestOf = ({ user, since, action, area, world, map, instance, except, include, counters }) => ({
+  ...(action ? { action } : area ? { area, since, world, map, instance } : { user, since }),
+  ...(except && { [area ? "spared" : "excluded"]: itemsOf(except) }),
   ...(counters && { counters: itemsOf(counters) }),
   ...(itemsOf(include).includes("payments") && { include_payments: true }),
   ...(itemsOf(include).includes("protected") && { include_protected: true }),
@@ -53,8 +53,11 @@ const requestOf = ({ user, since, action, except, include, counters }) => ({
 });
 
 /** Summarizes what a plan does not revert, or returns "" if it reverts everything. */
-const keptOf = ({ stays, skipped }) =>
-  [stays.length && count(stays.length, "action"), skipped.length && count(skipped.length, "change")].filter(Boolean).join(" and ");
+const keptOf = ({ stays, skipped, remaining, area }) => {
+  const [actions, changes] = area ? [0, stays.length + skipped.length] : [stays.length, skipped.length];
+  const counts = [actions && count(actions, "action"), changes && count(changes, "change")];
+  return counts.filter(Boolean).join(" and ") || (remaining.length ? "some effects" : "");
+};
 
 const RunUndo = ({ plan, whose, then }) => {
   const actions = count(actionsOf(plan.undone), "action");
@@ -64,7 +67,10 @@ const RunUndo = ({ plan, whose, then }) => {
     text: `${count(plan.objects.length, "object")} will change, as shown here.${kept && ` ${kept} will be kept.`} The undo can itself be undone.`,
     button: `Undo ${actions}`,
   };
-  const done = ({ undo }) => [`${actions} undone${kept && `, ${kept} kept`}.`, ["Revert this undo…", to(["undo"], { action: undo })]];
+  const done = ({ undo, remaining }) => {
+    const left = keptOf({ ...plan, remaining });
+    return [`${actions} undone${left && `, ${left} kept`}.`, ["Revert this undo…", to(["undo"], { action: undo })]];
+  };
   return html`<${ActionButton} operation="undo.run" with=${{ plan: plan.plan }} variant="main" ask=${ask} done=${done} then=${then}>Undo ${actions}…<//>`;
 };
 
@@ -78,7 +84,8 @@ const Options = ({ plan, query }) => {
       <legend>Also undo</legend>
       <${Option} query=${query} name="include" item="payments">payments<//>
       <${Option} query=${query} name="include" item="protected">changes to credentials, penalties and other protected objects<//>
-      <${Option} query=${query} name="include" item="spent">actions whose gains the user no longer has, which can duplicate items<//>
+      ${!plan.area && html`
+        <${Option} query=${query} name="include" item="spent">actions whose gains are gone or whose tiles were partly rebuilt, which can duplicate items<//>`}
     </fieldset>
     ${numbers.length > 0 && html`
       <fieldset class="choice">
@@ -92,11 +99,13 @@ const Exclusion = ({ query, action, children }) => html`
 
 /** Lists what a plan does not revert. Without `query`, the list is read-only. */
 const Kept = ({ plan, query }) => html`
+  ${plan.remaining.map((line) => html`<p role="status" key=${line}><${Message} text=${line} /></p>`)}
   ${plan.stays.length > 0 && html`
-    <${Section} id="stays" title="Actions that stay" text="These actions are kept in full, for all participants.">
+    <${Section} id="stays" title=${plan.area ? "Tiles and entities that stay" : "Actions that stay"}
+      text=${!plan.area && "These actions are kept in full, for all participants."}>
       <${Abridged} rows=${plan.stays}>${(stays) => html`<${Table} caption="Actions that are kept" head=${["method", "reason", ""]}
-        rows=${stays.map(({ action, called, reason, cause }) => ({ key: action, cells: [called, reason,
-          query && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />`}<//>
+        rows=${stays.map(({ action, called, reason, cause }) => ({ key: `${action} ${reason}`, cells: [called, reason,
+          query && !plan.area && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />`}<//>
     <//>`}
   ${plan.skipped.length > 0 && html`
     <${Section} id="skipped" title="Changes that stay" text="These changes are written off, or undo skips their kinds. It reverses the rest of each action.">
@@ -106,11 +115,16 @@ const Kept = ({ plan, query }) => html`
 const Plan = ({ plan, query, whose, then }) => html`
   <${Options} plan=${plan} query=${query} />
   ${plan.notes.map((note) => html`<p class="hint" key=${note}><${Message} text=${note} /></p>`)}
+  ${plan.area && itemsOf(query.except).map((oid) => html`
+    <p key=${oid}>${oid} is left out. <${Exclusion} query=${query} action=${oid}>Include again<//></p>`)}
   ${plan.objects.length
     ? html`
       <${Section} id="changes" title="Objects that will change">
-        <${Table} caption="Objects after the undo" head=${["object", "change"]} rows=${plan.objects.map((object) => ({
-          key: object.oid, cells: [html`<a href=${to(["objects", object.oid])}>${titleOf(object)}</a>`, object.what] }))} />
+        <${Table} caption="Objects after the undo" head=${["object", "change", ...(plan.area ? ["remarks", ""] : [])]}
+          rows=${plan.objects.map((object) => ({ key: object.oid, cells: [
+            html`<a href=${to(["objects", object.oid])}>${titleOf(object)}</a>`, object.what,
+            ...(plan.area ? [object.remark, object.remark && html`<${Exclusion} query=${query} action=${object.oid}>Leave out<//>`] : []),
+          ] }))} />
       <//>`
     : html`<p class="empty">${keptOf(plan) ? "Nothing can be undone." : "There is nothing to undo."}</p>`}
   ${plan.others.length > 0 && html`
@@ -122,7 +136,7 @@ const Plan = ({ plan, query, whose, then }) => html`
   ${plan.undone.length > 0 && html`
     <${Section} id="undone" title="Actions to undo">
       <${Abridged} rows=${plan.undone}>${(changes) => html`<${Changes} caption="Actions to undo, oldest first" changes=${changes}
-        control=${({ action }) => html`<${Exclusion} query=${query} action=${action}>Leave out<//>`} />`}<//>
+        control=${!plan.area && (({ action }) => html`<${Exclusion} query=${query} action=${action}>Leave out<//>`)} />`}<//>
     <//>`}`;
 
 const SincePicker = ({ since }) => html`
@@ -138,26 +152,42 @@ const SincePicker = ({ since }) => html`
     </label>
   </fieldset>`;
 
-/** `#/undo?user=alice&since=1h` or `#/undo?action=ID`, optionally with the lists `except`, `include` and `counters`. */
+const AreaPicker = ({ area = "", instance = "" }) => html`
+  <fieldset class="choice">
+    <legend>Area</legend>
+    <label>Two opposite corners, or all
+      <input type="text" placeholder="x1,y1,x2,y2" value=${area} onChange=${({ target }) => setQuery({ area: target.value.trim() })} />
+    </label>
+    <label>Instance, if any
+      <input type="text" value=${instance} onChange=${({ target }) => setQuery({ instance: target.value })} />
+    </label>
+  </fieldset>`;
+
+/** `#/undo?user=alice&since=1h`, `#/undo?world=wilds&map=main&area=0,0,9,9&since=1h` or `#/undo?action=ID`,
+ * optionally with the lists `except`, `include` and `counters`. */
 export class Undo extends Component {
   state = { finished: null };
 
   render({ query }, { finished }) {
-    const { user, since, action } = query;
+    const { user, since, action, area, world, map, instance } = query;
+    const isArea = Boolean(world || area);
     const request = requestOf(query);
     const requestKey = JSON.stringify(request);
     return html`
-      <h1 tabindex="-1">${user ? `Undo actions by ${user}` : "Undo one action"}</h1>
-      <p>Each action is undone for all participants or not at all, so nothing is lost or duplicated.</p>
-      ${user && html`<${SincePicker} since=${since} />`}
+      <h1 tabindex="-1">${user ? `Undo actions by ${user}` : isArea ? `Restore an area${map ? ` of ${map}` : ""}` : "Undo one action"}</h1>
+      <p>${isArea
+        ? "Tiles and entities return to an earlier time. Avatars keep what they have, so items can be duplicated or lost."
+        : "Each action is undone for all participants or not at all, so nothing is lost or duplicated."}</p>
+      ${isArea && html`<${AreaPicker} area=${area} instance=${instance} />`}
+      ${(user || isArea) && html`<${SincePicker} since=${since} />`}
       ${finished?.requestKey === requestKey
         ? html`
           <p class="empty">${keptOf(finished.plan) ? `Partly reversed: ${keptOf(finished.plan)} kept.` : "Undo complete."}
             ${user && html` <a href=${to(["players", user])}>Back to ${user}</a>`}</p>
           <${Kept} plan=${finished.plan} />`
-        : (action || since) && html`
+        : (action || (since && (user || area))) && html`
           <${Answer} key=${requestKey} operation="undo.plan" with=${request}>${(plan) => html`
-            <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${user}` : ""}
-              then=${() => this.setState({ finished: { requestKey, plan } })} />`}<//>`}`;
+            <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${user}` : area ? " in this area" : ""}
+              then=${({ remaining }) => this.setState({ finished: { requestKey, plan: { ...plan, remaining } } })} />`}<//>`}`;
   }
 }

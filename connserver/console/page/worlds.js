@@ -2,6 +2,7 @@
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
+import { may } from "./api.js";
 import { html } from "./html.js";
 import { Table } from "./table.js";
 import { count, listed, number } from "./words.js";
@@ -100,6 +101,8 @@ const WorldsPage = ({ maps, zones, unavailable, query }) => {
       : html`<a href=${to(["worlds"], { world: each.world, map: each.map })}>${each.world}: ${each.map}</a>`))}</p>
     ${unavailable.length > 0 && html`<p role="status">No answer from group ${listed(unavailable.map(String))}.</p>`}
     <${WorldMap} key=${`${shown.world} ${shown.map}`} map=${shown} />
+    ${may("undo.run") && html`
+      <p class="buttons"><a class="button" href=${to(["undo"], { world: shown.world, map: shown.map })}>Restore an area…</a></p>`}
     <section aria-labelledby="busiest">
       <h2 id="busiest">Busiest zones</h2>
       ${zones.length ? html`<${Table} caption="Zones" head=${HEAD} rows=${zones.slice(0, MAX_ROWS).map(rowOf)} />` : html`<p>No zone is in use.</p>`}

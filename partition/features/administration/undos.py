@@ -1,7 +1,8 @@
-"""Executes operators' undos exactly once, even if their objects belong to several groups.
+"""Starts operators' undos exactly once, and records their results. `undo_transactions` executes them.
 
-An `Undo` travels from object to object as an outbox message, so a crash only delays it. Whatever has been
-taken from one object but not yet given to another is held in that message.
+Before `FeatureLevel.RETRIES`, and for the `cs-cluster` of an earlier release, an `Undo` runs instead. It
+holds no loans, but first takes from all objects and then gives to them. It travels as an outbox message, so a
+crash only delays it, and that message holds whatever has been taken but not yet given.
 """
 
 from __future__ import annotations
@@ -16,19 +17,19 @@ from connserver.cluster.admin_api.objects import (
     UndoPage,
     UndoState,
 )
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.states import UndoStateName
+from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import convert, replace
-from connserver.protocol.routes import pack_route
 from connserver.world import Entity
-from connserver.world.places import area_ids, split_place
-from connserver.world.speed import speed_fields
 from partition.callbacks.effects import Outcome, operator
+from partition.features.administration.undo_transactions import UndoTransactions, respawned
 from partition.features.core import Core
 from partition.features.transactions.addresses import Addresses
-from partition.features.worlds.layout import place_of
+from partition.features.transactions.recall import Recall
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import Address, Reversal, Undo, Undone
@@ -61,7 +62,9 @@ class UndoRecord(StoredRecord):
 class Undos:
     """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+    def __init__(self, core: Core, zones: ZoneRegistry, recall: Recall) -> None:
+        self._transactions = UndoTransactions(core, zones, recall)
+        self._first_partition = core.first_partition
         self._zones = zones
         self._turn = core.turn
         self._addresses = Addresses(core)
@@ -74,17 +77,28 @@ class Undos:
         core.router.handle(Undone, self._on_undone)
 
     def begin(self, request: BeginUndo) -> None:
-        """Start an undo whose first object is in this group. Idempotent."""
+        """Start an undo. Idempotent."""
+        if request.is_transaction and self._outcomes.dispatcher.level < FeatureLevel.RETRIES:
+            raise ClientError("refused", "this group has not yet finished its upgrade; try again")
+        is_busy = False
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
                 return
             if record.until < self._outcomes.now:
                 self._objects.delete(oid, UndoRecord.KIND)
-        record_oid = self._objects.allocate(partition_of(request.reversals[0].oid))
-        self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
+            else:
+                is_busy |= record.state == "running"
         reversals = convert(request.reversals, list[Reversal], from_attributes=True)
-        undo = Undo(request.action, record_oid, reversals, operator=request.operator)
-        self._router.send(record_oid, undo)
+        partition = self._first_partition if request.is_transaction else partition_of(reversals[0].oid)
+        record_oid = self._objects.allocate(partition)
+        self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
+        if not request.is_transaction:
+            undo = Undo(request.action, record_oid, reversals, operator=request.operator)
+            self._router.send(record_oid, undo)
+        elif is_busy:
+            self._on_undone(Undone(record_oid, True, "another undo was running"))
+        else:
+            self._transactions.begin(request.action, record_oid, reversals, request.operator)
 
     def describe(self, after: int) -> UndoPage:
         """Return a page of the undos that began in this group, with ids above `after`."""
@@ -118,23 +132,6 @@ class Undos:
         state = self._store.transients_of(step.oid) if self._zones.read(step.oid) else None
         transients = unpackb(_pack(state[1]), strict_map_key=False) if state else {}
         return {**(self._objects.read(step.oid, step.kind) or {}), **transients}
-
-    def _respawned(self, cls: type[Entity], fields: dict[str, Any]) -> dict[str, Any]:
-        """Return the fields with which a removed entity is created at home, to be handed to its zone.
-
-        Positions have no history, so unless `fields` has one, the entity returns where it was spawned.
-        """
-        place, point = place_of(fields["zone"]), (fields["spawn_x"], fields["spawn_y"])
-        tiles = cls.DECLARATION.world.maps.get(split_place(place)[0])
-        return {
-            "place": place,
-            "route": pack_route(self._turn.world_time, 0, point),
-            "area_ids": "" if tiles is None else area_ids(tiles, *point),
-            **speed_fields(cls),
-            **fields,
-            "zone": "",
-            "epoch": fields["epoch"] + 1,
-        }
 
     def _follow_entity(self, undo: Undo, step: Reversal) -> bool:
         """Send an undo after an entity that is not here. False if it was removed."""
@@ -181,7 +178,7 @@ class Undos:
             if not step.entity:
                 return f"{step.kind} {format_oid(step.oid)} is an entity, which needs a newer `cs-cluster`"
             if after is None and before is not None:
-                before = self._respawned(kind.cls, before)
+                before = respawned(kind.cls, before, self._turn.world_time)
         change = Step(after, before, frozenset(step.counters), expectation)
         outcome = self._outcomes.dispatcher.admin_reverse(
             step.oid, step.kind, step.schema, step.name, change, caller=caller

@@ -23,7 +23,7 @@ from connserver.protocol.records import replace
 from partition.features.core import Core
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.decoding import read_operation
-from partition.messages.operations import Address, Ticket, WriteBack
+from partition.messages.operations import Address, Ticket, UndoTransaction, WriteBack
 from partition.messages.world_operations import Handover
 
 RECALL_LOCAL: Final = 0xC_0000
@@ -80,7 +80,7 @@ class Recall:
     def _tickets_in_flight(self) -> Iterator[Ticket]:
         for _, _, body in self._core.outbox.unconfirmed():
             match read_operation(body):
-                case WriteBack(ticket=ticket):
+                case WriteBack(ticket=ticket) | UndoTransaction(ticket=ticket, is_committed=True):
                     yield ticket
                 case Handover(loan=loan) if loan is not None:
                     yield loan.ticket

@@ -187,6 +187,8 @@ PLAN = {
         ("b", "shop.pay", "is a payment", "payment", []),
     ),
     "notes": ["The history begins at 2026-12-21 14:05 UTC. Earlier actions stay."],
+    "remaining": [],
+    "area": "",
 }
 PLUGINS = rows(
     "name version digest state node group primary folder previous",
@@ -301,7 +303,7 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "user.unban": lambda _: {"until": None, "had": False},
     "user.dismiss": lambda _: {"dismissed": True},
     "room.close": lambda _: {"members": 4},
-    "undo.run": lambda _: {"undo": change(9)["action"]},
+    "undo.run": lambda _: {"undo": change(9)["action"], "remaining": []},
     "plugin.release": lambda _: {"released": rows("method plugin version", ("match.take", "gems", "1.1"))},
     "call.abandon": lambda given: {"call": given["call"]},
     "call.abandon_waiting": lambda _: {"job": 4},

@@ -244,6 +244,31 @@ def test_an_undo_is_planned_again_with_the_operators_choices(tab: Tab, console: 
     assert ("undo.plan", request) in console.calls
 
 
+def test_an_area_is_restored_without_the_entities_that_were_left_out(
+    tab: Tab, console: CannedConsole
+) -> None:
+    chest = {"oid": f"{5:016x}", "kind": "chest", "name": "", "what": "wood 0 → 8", "remark": "DUPLICATES 8"}
+    plan = {**PLAN, "area": "wilds main", "objects": [chest], "stays": [], "skipped": []}
+    console.answers["undo.plan"] = lambda given: {**plan, "notes": [f"{len(given)} arguments"]}
+    console.answers["undo.run"] = lambda _: {
+        "undo": change(9)["action"],
+        "remaining": ["2 more tiles changed"],
+    }
+    go(tab, "#/undo?world=wilds&map=main&since=1h")
+    tab.sees("Restore an area of main")
+    corners = "document.querySelector('main [type=text]')"
+    tab.run(f"{corners}.value = '1,2,3,4'; {corners}.dispatchEvent(new Event('change'))")
+    tab.sees("DUPLICATES 8")
+    tab.press("Leave out")
+    tab.sees("5 arguments")
+    request = {"area": "1,2,3,4", "since": "1h", "world": "wilds", "map": "main", "spared": [chest["oid"]]}
+    assert ("undo.plan", request) in console.calls
+    tab.press("Undo 2 actions…")
+    tab.press("Undo 2 actions")
+    tab.sees("Partly reversed: some effects kept")
+    tab.sees("2 more tiles changed")
+
+
 def test_a_long_undo_plan_shows_its_rows_in_steps(tab: Tab, console: CannedConsole) -> None:
     console.answers["undo.plan"] = lambda _: {**PLAN, "undone": [*map(change, range(5_000))]}
     go(tab, "#/undo?user=ben&since=1h")

@@ -19,6 +19,7 @@ from connserver.protocol.ids import GroupId, named_id
 from connserver.protocol.records import asdict
 from partition.callbacks.causes import new_action
 from partition.features.administration.undos import UndoRecord
+from partition.kernel.loans import StoredLoan
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.trade import GOLD, THINGS, Kill, Trade
 
@@ -30,8 +31,9 @@ UNTIL = 2e9
 class UndoneTrade(Trade):
     """A trade without faults, followed by its undo, whose effects `failpoints` records."""
 
-    def __init__(self, failpoints: Failpoints) -> None:
+    def __init__(self, failpoints: Failpoints, is_transaction: bool) -> None:
         self._undoing = failpoints
+        self._is_transaction = is_transaction
         super().__init__(Failpoints())
 
     def _after_trade(self) -> None:
@@ -53,8 +55,9 @@ class UndoneTrade(Trade):
             "until": UNTIL,
             "actions": [rows[0].action.bytes for rows in plan.undone],
             "reversals": [asdict(reversal_of(state)) for state in plan.objects],
+            "is_transaction": self._is_transaction,
         }
-        group = GroupId(archive.groups.of(arguments["reversals"][0]["oid"]))
+        group = GroupId(archive.groups.of(0 if self._is_transaction else arguments["reversals"][0]["oid"]))
         with self._undoing.watching():
             self._undoing.armed = True
             asked_at = 0.0
@@ -71,6 +74,7 @@ class UndoneTrade(Trade):
             self._until(is_done)
             self._undoing.armed = False
         self._until(lambda: not world.judge.still_pending())
+        assert not any([*state.of_kind(StoredLoan.KIND)] for state in world.judge.folded.values())
         players = {
             oid: fields for state in world.judge.folded.values() for oid, fields in state.of_kind("player")
         }
@@ -88,16 +92,16 @@ class UndoneTrade(Trade):
                 seat.process.run(partial(worker._on_admin, request))
 
 
-def run_without_crash() -> Failpoints:
+def run_without_crash(is_transaction: bool) -> Failpoints:
     """Run an undo without a crash, and return its effects."""
     failpoints = Failpoints()
-    UndoneTrade(failpoints).run()
+    UndoneTrade(failpoints, is_transaction).run()
     return failpoints
 
 
-def run_with_crash(number: int, kill: Kill) -> None:
+def run_with_crash(number: int, kill: Kill, is_transaction: bool) -> None:
     """Run an undo with a crash before the effect with this number, counted from 1."""
     trades: list[UndoneTrade] = []
     failpoints = Failpoints(number, lambda process: kill(trades[0], process))
-    trades.append(UndoneTrade(failpoints))
+    trades.append(UndoneTrade(failpoints, is_transaction))
     trades[0].run()

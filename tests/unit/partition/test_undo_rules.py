@@ -76,7 +76,7 @@ def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> N
     [
         ({"gold": (20, 50, 3)}, "has only 3 gold, not 30"),
         ({"bag": (["b"], ["b", "a"], ["b"])}, "no longer has 'a' in bag"),
-        ({"bag": ({}, {"a": 1}, {"a": 2})}, "has a different bag.a now"),
+        ({"slots": ({}, {"a": 1}, {"a": 2})}, "has a different slots.a now"),
         ({"bag": ({}, {"a": 1}, {})}, "has no bag.a now"),
         ({"owner": ("ann", "bob", "cy")}, "has a different owner now"),
         ({"best": (10, 50, 70)}, "has a different best now"),
@@ -126,6 +126,27 @@ def test_anything_else_is_a_conflict(histories: Any, reason: str) -> None:
 def test_creation_and_deletion_are_never_merged(present: Any, after: Any, before: Any, reason: str) -> None:
     with pytest.raises(Conflict, match=reason):
         reversed_in(present, after, before, RULES)
+
+
+@pytest.mark.parametrize(
+    ("bags", "result"),
+    [
+        (({"a": 5}, {}, {"a": 1}), {"a": 6}),
+        (({}, {"a": 5}, {"a": 6}), {"a": 1}),
+        (({"a": 5}, {"a": 2}, {}), {"a": 3}),
+    ],
+)
+def test_a_missing_entry_of_a_map_of_counters_is_zero(bags: Any, result: Any) -> None:
+    assert reversed_in(*states(bag=bags), RULES) == {"bag": result}
+
+
+def test_a_volatile_value_is_overwritten_but_no_other() -> None:
+    planned, target = {"stats": {"hunger": 5, "mood": 1}}, {"stats": {"hunger": 0, "mood": 1}}
+    expectation = Expectation(planned, target, {"age": 1}, False, {})
+    step = Step(planned, target, frozenset(), expectation, [["stats", "hunger"], ["age"]])
+    assert step.apply({"stats": {"hunger": 7, "mood": 1}, "age": 2}, frozenset()) == {**target, "age": 2}
+    with pytest.raises(Conflict, match="mood"):
+        step.apply({"stats": {"hunger": 7, "mood": 2}, "age": 2}, frozenset())
 
 
 def test_the_operator_can_name_further_counters() -> None:

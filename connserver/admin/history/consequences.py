@@ -1,0 +1,206 @@
+"""Finds what actions have led to: the runs of their timers, and what their entities did or underwent."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Set
+from dataclasses import dataclass, field, replace
+from itertools import groupby, takewhile
+from typing import TYPE_CHECKING, Literal, NamedTuple
+from uuid import UUID
+
+from connserver.admin.history.change import Change, fields_of, timer_of
+from connserver.admin.history.entities import EntityHistory
+from connserver.admin.history.lineage import Row, TimerEnd, target_of
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, local_of
+from connserver.world.stored_chunk import chunk_kind
+from partition.objects.kinds import TIMER
+from partition.undo.tiles import changed_tiles, is_chunk
+
+if TYPE_CHECKING:
+    from connserver.admin.history.reading import HistoryReader
+
+Key = tuple[int, ...]
+
+
+class Link(NamedTuple):
+    """How `action` follows from `cause`.
+
+    * "run": it ran the timer that the row `setting` set, and consumed it in the row `ending`.
+    * "end": it cancelled or replaced that timer.
+    * "act": an entity that `cause` spawned began it by itself.
+    * "touch": it changed such an entity and nothing else, so nobody gave or gained anything by it.
+    """
+
+    cause: UUID
+    action: UUID
+    kind: Literal["run", "end", "act", "touch"]
+    setting: Key = ()
+    ending: Key = ()
+
+
+@dataclass(slots=True)
+class Consequences:
+    """`roots` maps each action that was found or followed to the one that it goes back to."""
+
+    roots: dict[UUID, UUID] = field(default_factory=dict)
+    links: list[Link] = field(default_factory=list)
+    created: dict[int, UUID] = field(default_factory=dict)
+    """The entities and unnamed objects that these actions have created, each with its action."""
+    active: dict[int, UUID] = field(default_factory=dict)
+    """Those of them that act by themselves."""
+    repeating: dict[int, UUID] = field(default_factory=dict)
+    """The pending timers that repeat, each with the last of these actions that set it."""
+    continued: dict[Key, Change] = field(default_factory=dict)
+    """For a row whose timer has had only idle runs since, the creation of the one that is pending now."""
+    unfollowed: dict[UUID, str] = field(default_factory=dict)
+    """The roots whose consequences are missing, and why."""
+
+
+def find_consequences(
+    history: HistoryReader,
+    actions: Collection[UUID],
+    limit: int,
+    *,
+    ignored: Set[UUID] = frozenset(),
+    of_server: bool = False,
+    for_undo: bool = False,
+) -> Consequences:
+    """Find up to `limit` further actions. Those of the server are roots only with `of_server`.
+
+    `ignored` are undone already, but may have had consequences since. Only a search `for_undo` finds touches.
+    """
+    return _Search(history, set(actions), ignored, for_undo).run(limit, of_server)
+
+
+class _Search:
+    def __init__(self, history: HistoryReader, given: set[UUID], ignored: Set[UUID], for_undo: bool) -> None:
+        self._history = history
+        self._lineage = history.lineage
+        self._given = given
+        self._ignored = ignored
+        self._for_undo = for_undo
+        self._found = Consequences()
+
+    def run(self, limit: int, of_server: bool) -> Consequences:
+        found, counts = self._found, Counter[UUID]()
+        rows = self._lineage.rows_of(self._given)
+        found.roots = {row.action: row.action for row in rows if of_server or row.user_oid}
+        rows = [row for row in rows if row.action in found.roots]
+        while rows:
+            new = []
+            for link in [*self._entity_links(rows), *self._timer_links(rows)]:
+                if link.kind != "end" and link.action in self._ignored and link.cause not in self._ignored:
+                    continue
+                found.links.append(link)
+                if link.kind != "end" and link.action not in found.roots:
+                    root = found.roots[link.action] = found.roots[link.cause]
+                    counts[root] += link.action not in self._given and link.action not in self._ignored
+                    new.append(link.action)
+            while counts.total() > limit:
+                ((root, _),) = counts.most_common(1)
+                del counts[root]
+                found.unfollowed[root] = "has led to too many other actions; restore the area instead"
+            for root in found.unfollowed:
+                counts.pop(root, None)
+            new = [action for action in new if found.roots[action] not in found.unfollowed]
+            rows = self._lineage.rows_of(new) if new else []
+        return self._without_unfollowed()
+
+    def _without_unfollowed(self) -> Consequences:
+        found = self._found
+        roots = {action: root for action, root in found.roots.items() if root not in found.unfollowed}
+        return replace(
+            found,
+            roots=roots,
+            links=[link for link in found.links if link.cause in roots],
+            repeating={oid: action for oid, action in found.repeating.items() if action in roots},
+            continued={key: row for key, row in found.continued.items() if row.action in roots},
+        )
+
+    # --- timers ---
+
+    def _timer_links(self, rows: list[Row]) -> Iterator[Link]:
+        timers = [row for row in rows if row.called == "ctx.timer" and self._lineage.kind_of(row) == TIMER]
+        runs = {(row.action, target_of(row.former)) for row in rows if row.kind == TIMER and not row.depth}
+        for row, end in zip(timers, self._lineage.timer_ends(timers), strict=True):
+            pending = self._history.stored_image(end.oid)
+            if end.row is None:
+                if pending is not None and self._is_followed(row, end, pending.data):
+                    self._note_pending(row, end, is_set_again=(row.action, target_of(pending.data)) in runs)
+            elif end.row.is_creation or not self._is_followed(row, end, end.row.former):
+                continue  # the row was a deletion, which an undo has reversed
+            elif end.is_run and pending is None:
+                yield Link(row.action, end.row.action, "run", row.key, end.row.key)
+            elif end.row.action != row.action:
+                yield Link(row.action, end.row.action, "end", row.key, end.row.key)
+
+    def _is_followed(self, row: Row, end: TimerEnd, timer: bytes | None) -> bool:
+        """A player who happens to start the clock of a guild or a world does not own all its runs."""
+        target = target_of(timer)
+        return bool(row.user_name and not end.idle_runs) or not (target and self._lineage.is_shared(target))
+
+    def _note_pending(self, row: Row, end: TimerEnd, *, is_set_again: bool) -> None:
+        """Note a timer that repeats, by `every_s` or because the run of a timer on its object set it."""
+        history, found = self._history, self._found
+        timer = fields_of(history.stored_image(end.oid)) or {}
+        if not (end.idle_runs or timer.get("every_s") or is_set_again):
+            return
+        if self._for_undo and not history.declarations.has_undo_transactions:
+            # A run between the plan and its execution would fail the whole undo.
+            if end.idle_runs or row.action not in self._given:
+                found.unfollowed[found.roots[row.action]] = (
+                    "has set a timer that still repeats, which undo covers after "
+                    "`cs-cluster upgrade --finish`"
+                )
+            return
+        if (newest := next(history.stored_changes(end.oid), None)) is None:
+            return
+        (change,) = history.with_entity_timers(replace(newest, called=row.called, before=None))
+        found.repeating[change.oid] = row.action
+        if end.idle_runs:
+            found.continued[row.key] = replace(change, action=row.action, user=row.user_name)
+
+    # --- entities ---
+
+    def _entity_links(self, rows: list[Row]) -> Iterator[Link]:
+        history, found, spawned = self._history, self._found, dict[int, UUID]()
+        for row in rows:
+            if not row.is_creation or row.kind == TIMER or local_of(row.oid) >= FIRST_NAMED_LOCAL:
+                continue  # which leaves out avatars
+            found.created[row.oid] = row.action
+            if history.entity(row.oid) is not None:
+                spawned[row.oid] = row.action
+                if row.kind in history.declarations.kinds and history.declarations.kinds[row.kind].is_active:
+                    found.active[row.oid] = row.action
+        restored = {row.oid for row in rows if row.called == "undo"}
+        for oid, action in self._lineage.acts_of(spawned):
+            # An entity that an undo has restored also acted before its removal.
+            if action > spawned[oid] or oid not in restored:
+                yield Link(spawned[oid], action, "act")
+        for oid, cause in spawned.items() if self._for_undo else ():
+            if cause not in self._ignored and (entity := history.entity(oid)) is not None:
+                yield from (Link(cause, action, "touch") for action in self._touches(entity, cause))
+
+    def _touches(self, entity: EntityHistory, spawn: UUID) -> list[UUID]:
+        """Return the later actions that changed nothing but an entity, its timers and whether it blocks."""
+        later = {change.action for change in takewhile(lambda each: each.action != spawn, entity.changes())}
+        later = {action for action in later if action not in self._given and action not in self._ignored}
+        touches, unsure = [], []
+        for action, rows in groupby(self._lineage.rows_of(later) if later else (), lambda row: row.action):
+            kinds = {self._lineage.kind_of(row) for row in rows if row.oid not in entity.bodies}
+            if not kinds:
+                touches.append(action)
+            elif all(kind == TIMER or kind.endswith(chunk_kind("")) for kind in kinds):
+                unsure.append(action)
+        changes = self._history.changes_by(unsure) if unsure else []
+        others = {change.action for change in changes if not is_part_of(change, entity.oid)}
+        return touches + [action for action in unsure if action not in others]
+
+
+def is_part_of(change: Change, entity: int) -> bool:
+    """Whether a change concerns only an entity, one of its timers, or a chunk's list of blocking entities."""
+    before, after = fields_of(change.before), fields_of(change.after)
+    if is_chunk(change.kind, after):
+        return not change.is_erased and not changed_tiles(before, after)
+    return bool(timer_of(change).get("target", change.oid) == entity)

@@ -1,0 +1,285 @@
+"""Executes an undo as one transaction over its objects, with the loans of `partition.features.transactions`.
+
+1. The `UndoTransaction` visits each object, checks its reversal, notes the resulting edits, and stores
+   a loan. If an object refuses, all loans are returned without edits.
+2. The last loan is the commit point.
+3. It visits the objects again in reverse, and ends each loan with a write-back, which nothing can refuse.
+
+It waits for a lent object by the same rule as a `Borrow` (wait-die). That rule does not cover two undos in
+one queue, so only one runs at a time: all begin in the first group, which refuses a second one.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.records import replace
+from connserver.protocol.routes import pack_route
+from connserver.world import Entity
+from connserver.world.places import area_ids, split_place
+from connserver.world.speed import speed_fields
+from partition.callbacks import object_administration
+from partition.callbacks.effects import Caller, Outcome, operator
+from partition.features.core import Core
+from partition.features.transactions.addresses import Addresses
+from partition.features.transactions.lending import Edits, owner_of
+from partition.features.transactions.recall import Recall
+from partition.features.worlds.layout import place_of
+from partition.features.worlds.zones import ZoneRegistry
+from partition.messages.operations import (
+    Address,
+    Loan,
+    ReleaseRoom,
+    Reversal,
+    Undone,
+    UndoPart,
+    UndoTransaction,
+    WriteBack,
+)
+from partition.objects.kinds import TIMER
+from partition.undo.steps import Expectation, Step
+
+CALLED = "undo"
+"""What the history and `status` show in place of a method."""
+
+
+class UndoTransactions:
+    """Advances the undos that arrive in this group."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, recall: Recall) -> None:
+        self._zones = zones
+        self._recall = recall
+        self._addresses = Addresses(core)
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._loans = core.loans
+        self._objects = core.objects
+        self._outbox = core.outbox
+        self._outcomes = core.outcomes
+        self._rooms = core.rooms
+        self._router = core.router
+        self._timers = core.timers
+        self._turn = core.turn
+        core.router.handle(
+            UndoTransaction, lambda undo: (self._write if undo.is_committed else self._borrow)(undo)
+        )
+
+    def begin(self, action: bytes, record: int, reversals: list[Reversal], by: str) -> None:
+        """Start the transaction of an undo whose result goes to `record`. `by` is the operator."""
+        ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
+        if self._recall.covers(ticket):
+            ticket = self._recall.renewed(ticket)
+        self._router.send(record, UndoTransaction(action, record, ticket, _parts(reversals), by))
+
+    # --- before the commit point ---
+
+    def _borrow(self, undo: UndoTransaction) -> None:
+        if self._recall.covers(undo.ticket):
+            self._refuse(undo, "a recovery has interrupted it")
+            return
+        while undo.at < len(undo.parts):
+            part = undo.parts[undo.at]
+            body = part.to.stored_id
+            if address := self._elsewhere(part):
+                group = self._router.groups.of(address.stored_id)
+                if self._router.is_local(address.stored_id) or not self._outbox.is_unreachable(group):
+                    self._send(undo, address)
+                else:
+                    self._refuse(undo, f"group {group} is not responding")
+                return
+            if body in self._store.lent:
+                self._wait(undo, body)
+                return
+            try:
+                edits = self._check(undo, part)
+            except ClientError as error:
+                self._refuse(undo, error.reason)
+                return
+            undo.parts[undo.at] = replace(part, edits=edits, room=self._lend(undo, part))
+            undo = replace(undo, at=undo.at + 1)
+        self._write(replace(undo, at=undo.at - 1, is_committed=True))
+
+    def _elsewhere(self, part: UndoPart) -> Address | None:
+        """Return where to look for an object, unless it is here or does not exist."""
+        if not self._router.is_local(part.to.stored_id):
+            return part.to
+        return None if part.to.stored_id in self._store else self._addresses.following(part.to)
+
+    def _send(self, undo: UndoTransaction, address: Address) -> None:
+        undo.parts[undo.at] = replace(undo.parts[undo.at], to=address)
+        self._router.send(address.stored_id, undo)
+
+    def _wait(self, undo: UndoTransaction, body: int) -> None:
+        loan = self._loans.loan_of(body)
+        if loan is not None and (self._loans.is_stalled(body) or undo.ticket >= loan.ticket):
+            undo = self._release(undo)
+        self._loans.wait(body, undo)
+
+    def _check(self, undo: UndoTransaction, part: UndoPart) -> Edits:
+        """Return the edits that reverse an object. Raises ClientError if it or its timers have changed."""
+        body, step = part.to.stored_id, part.reversal
+        for planned in part.timers:
+            if planned.present is not None and planned.volatile is None and not self._has(body, planned):
+                raise ClientError("refused", f"the timer {planned.name} has fired or was changed")
+        if step is None:
+            return {}
+        try:
+            if part.to.oid in self._loans.withheld:
+                raise ClientError("refused", "is being erased")
+            return object_administration.check_reversal(
+                self._store,
+                self._dispatcher.plugins,
+                body,
+                step.kind,
+                step.schema,
+                step.name,
+                self._step(part, step),
+                self._rivals(undo, part, step),
+            )
+        except ClientError as error:
+            raise ClientError("refused", f"{_title(part, step)} {error.reason}") from None
+
+    def _has(self, body: int, planned: Reversal) -> bool:
+        """Whether an object's timer is still the one that the plan cancels."""
+        timer, fields = self._timers.find(body, planned.name), planned.present or {}
+        return timer is not None and all(
+            getattr(timer, name) == value for name, value in fields.items() if name != "target"
+        )
+
+    def _step(self, part: UndoPart, step: Reversal) -> Step:
+        timers = self._timers.of_objects({part.to.stored_id})
+        new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in step.timers}
+        expectation = Expectation(step.present, step.target, step.context or {}, step.has_timer, new_timers)
+        target, kind = step.target, self._dispatcher.plugins.kinds.by_name.get(step.kind)
+        if step.present is None and target is not None and kind and issubclass(kind.cls, Entity):
+            target = respawned(kind.cls, target, self._turn.world_time)
+            expectation = expectation._replace(target=target)
+        return Step(step.present, target, frozenset(step.counters), expectation, step.volatile)
+
+    def _rivals(self, undo: UndoTransaction, part: UndoPart, step: Reversal) -> list[int]:
+        """Return the other objects whose unique values the undo frees for this one."""
+        kind = self._dispatcher.plugins.kinds.by_name.get(step.kind)
+        if kind is None or not kind.unique:
+            return []
+        return [
+            other.to.stored_id
+            for other in undo.parts
+            if other is not part and other.reversal is not None and other.reversal.kind == step.kind
+            if partition_of(other.to.stored_id) == partition_of(part.to.stored_id)
+            if any(name in (other.reversal.present or ()) for name in kind.unique)
+        ]
+
+    def _lend(self, undo: UndoTransaction, part: UndoPart) -> str:
+        """Store the loan of an object, even if it has yet to be restored. Return its room, if it has one."""
+        body, oid = part.to.stored_id, part.to.oid
+        entity = self._zones.read(body) if part.reversal is not None and part.reversal.entity else None
+        owner = oid if entity is None else owner_of(entity)
+        self._loans.begin(body, Loan(oid, owner, undo.ticket, CALLED, undo.record, 0))
+        if (room := self._rooms.of_object(body)) is None:
+            return ""
+        room.transactions += 1  # a room that closed now could not delete its object
+        self._rooms.write(room)
+        return room.name
+
+    def _release(self, undo: UndoTransaction) -> UndoTransaction:
+        """Return all loans without edits."""
+        for part in undo.parts[: undo.at]:
+            self._router.send(part.to.stored_id, WriteBack(undo.ticket, part.to))
+            self._release_room(part)
+        return replace(undo, at=0, parts=[replace(part, edits={}, room="") for part in undo.parts])
+
+    def _release_room(self, part: UndoPart) -> None:
+        if part.room:
+            self._router.send(part.to.oid, ReleaseRoom(part.room))
+
+    def _refuse(self, undo: UndoTransaction, problem: str) -> None:
+        self._release(undo)
+        self._router.send(undo.record, Undone(undo.record, True, problem))
+
+    # --- after the commit point ---
+
+    def _write(self, undo: UndoTransaction) -> None:
+        while undo.at >= 0:
+            part, problem = undo.parts[undo.at], "a recovery has lost part of it"
+            body = self._loans.bodies.get(part.to.oid)
+            if body is None:
+                is_local = self._router.is_local(part.to.stored_id)
+                if address := self._addresses.following(part.to) if is_local else part.to:
+                    self._recall.note_forwarded(undo.ticket)
+                    self._send(undo, address)
+                    return
+            elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == undo.ticket:
+                problem = self._write_part(undo, part, body)
+            self._release_room(part)
+            undo = replace(undo, at=undo.at - 1, problem=undo.problem or problem)
+        self._router.send(undo.record, Undone(undo.record, False, undo.problem))
+
+    def _write_part(self, undo: UndoTransaction, part: UndoPart, body: int) -> str:
+        """Change an object and its timers, and end its loan. Return why it could not be restored, or ""."""
+        caller, step = replace(operator(undo.operator), action=undo.action), part.reversal
+        back = WriteBack(undo.ticket, part.to, part.edits, caller, CALLED)
+        if step is None or not part.is_restored:
+            if part.timers and part.edits is not None:  # a deletion cancels them all
+                self._write_timers(part, body, Outcome(), caller)
+            self._router.send_first(body, back)
+            return ""
+        self._router.send_first(body, back)
+        with self._store.unlocked([body] if body in self._store.lent else []):  # its waiters run later
+            outcome = self._dispatcher.admin_reverse(
+                body, step.kind, step.schema, step.name, self._step(part, step), caller=caller
+            )
+        self._write_timers(part, body, outcome, caller)
+        if outcome.error is None:
+            return ""
+        return f"this could not be restored: {_title(part, step)} {outcome.error.reason}"
+
+    def _write_timers(self, part: UndoPart, body: int, outcome: Outcome, caller: Caller) -> None:
+        """Change an object's timers before `outcome` is applied, which can hand it over with them."""
+        for step in part.timers:
+            if step.present is not None and (timer := self._timers.find(body, step.name)) is not None:
+                self._timers.remove(timer)
+        for step in part.timers:
+            if step.target is not None and body in self._store:
+                oid = self._objects.allocate(partition_of(body)) if step.entity else step.oid
+                self._timers.reverse(oid, None, {**step.target, "target": body})
+        self._outcomes.apply(outcome, caller)
+
+
+def _parts(reversals: list[Reversal]) -> list[UndoPart]:
+    """Join each object with its timers. Restored ones are written last, when their unique values are free."""
+    parts: dict[int, UndoPart] = {}
+    for step in reversals:
+        if step.entity:
+            to = Address(step.entity, 0 if step.oid == step.entity else step.oid)
+        else:
+            to = Address((step.present or step.target or {})["target"] if step.kind == TIMER else step.oid)
+        part = parts.get(to.oid) or UndoPart(to)
+        is_timer = step.kind == TIMER
+        parts[to.oid] = (
+            replace(part, timers=[*part.timers, step]) if is_timer else replace(part, reversal=step)
+        )
+    return sorted(parts.values(), key=lambda part: (partition_of(part.to.stored_id), not part.is_restored))
+
+
+def _title(part: UndoPart, step: Reversal) -> str:
+    return f"{step.kind} {step.name or format_oid(part.to.oid)}"
+
+
+def respawned(cls: type[Entity], fields: dict[str, Any], world_time: float) -> dict[str, Any]:
+    """Return the fields with which a removed entity is created at home, to be handed to its zone.
+
+    Positions have no history, so unless `fields` has one, the entity returns where it was spawned.
+    """
+    place, point = place_of(fields["zone"]), (fields["spawn_x"], fields["spawn_y"])
+    tiles = cls.DECLARATION.world.maps.get(split_place(place)[0])
+    return {
+        "place": place,
+        "route": pack_route(world_time, 0, point),
+        "area_ids": "" if tiles is None else area_ids(tiles, *point),
+        **speed_fields(cls),
+        **fields,
+        "zone": "",
+        "epoch": fields["epoch"] + 1,
+    }
