@@ -41,12 +41,9 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
 ]
 
 
-class _ActionOrEntity(click.ParamType):
-    name = "id"
-
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> UUID | str:
-        """Return the ID of an action as a UUID, and that of an entity as it is."""
-        return value if re.fullmatch("[0-9a-f]{16}", value) else click.UUID.convert(value, param, ctx)
+def _parse_ids(context: click.Context, option: click.Parameter, ids: tuple[str, ...]) -> list[UUID | str]:
+    """Return the IDs of actions as UUIDs, and those of entities as they are."""
+    return [each if re.fullmatch("[0-9a-f]{16}", each) else click.UUID(each, option, context) for each in ids]
 
 
 @click.command("undo")
@@ -68,7 +65,7 @@ class _ActionOrEntity(click.ParamType):
 @click.option(
     "--except",
     "excluded",
-    type=_ActionOrEntity(),
+    callback=_parse_ids,
     multiple=True,
     metavar="ID",
     help="Keep this action, or with --area this entity. Repeatable.",
@@ -107,7 +104,7 @@ def undo_command(
     map_name: str,
     instance: str,
     action: UUID | None,
-    excluded: tuple[UUID | str, ...],
+    excluded: list[UUID | str],
     include_payments: bool,
     include_protected: bool,
     counters: tuple[str, ...],

@@ -278,3 +278,36 @@ def test_objects_created_on_demand_are_reset_to_their_defaults(postgres: str) ->
         for user in ("ben", "ann"):
             undos.execute(undos.plan(user, since))
         assert total(world) == (0, []) and len(world.all("zone")) == 1 and len(world.all("player")) == 2
+
+
+flags = Plugin("flags", version="1")
+
+
+@flags.kind("flag", unique=["color"])
+class Flag(Object):
+    color: str = ""
+
+
+@flags.method("flags.replace")
+def replace_flag(ctx: Context, me: Object) -> None:
+    for flag in ctx.objects.query(Flag, order_by="color", limit=9):
+        ctx.objects.delete(flag)
+    ctx.objects.create(Flag, near=me, color="red")
+
+
+def test_a_unique_value_returns_to_its_object_unless_another_has_taken_it(postgres: str) -> None:
+    with operated(postgres, [flags]) as (world, undos):
+        ann = world.login("ann")
+        first = world.create("flag", near=ann, color="red")
+        since = moment(world)
+        assert ann.call("flags.replace")["status"] == 0
+        undos.execute(undos.plan("ann", since))
+        assert [*world.all("flag")] == [first]
+        world.put(first, color="blue")
+        since = moment(world)
+        ann.call("flags.replace")
+        other = world.create("flag", near=ann, color="blue")
+        with pytest.raises(ClusterError, match=r"nothing was undone.*'blue' is already taken"):
+            undos.execute(undos.plan("ann", since))
+        assert sorted(flag["color"] for flag in world.all("flag").values()) == ["blue", "red"]
+        assert other in world.all("flag")

@@ -14,6 +14,7 @@ from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.world import TileMap
 from partition.archive.purge import HistoryPurge, KindNames
+from partition.features.administration import undo_transactions
 from tests.support.builders import GRASS, WALL, WOOD, enter
 from tests.support.griefing import LASTS_S, griefed, meadow
 from tests.support.meshes import load_mesh, quad
@@ -208,6 +209,22 @@ def test_an_area_of_a_3d_map_is_given_in_units(postgres, tmp_path):
             site.world.set_tile("walls", *point, 1)
         restore(site, corners=(18, 18, 20, 20))
         assert [site.world.tile("walls", *point) for point in points] == [0, 1, 1]
+
+
+def test_a_restore_that_takes_several_turns_survives_a_crash_after_each(site):
+    chests = [site.put_chest(site.ann, (x, 11), 1) for x in (29, 30, 33)]
+    mark(site)
+    for chest in chests:
+        site.loot(chest, 1, smash=chest != chests[0])
+    site.act(site.mal, "build", 30, 33)
+    plan = plan_of(site)
+    with patch.object(undo_transactions, "PARTS_PER_TURN", 1), patch.object(plan, "recheck", None):
+        steps = 0
+        for step in site.world.steps_of(lambda: site.undos.execute(plan)):
+            steps += 1
+            assert (site.wood(*chests), site.columns()) == ([1, 1, 1], []), step
+            assert not any(group.loans.locks for group in site.world._cluster.groups), step
+    assert steps > 2 * len(chests) + 4
 
 
 def test_impossible_requests_are_refused_before_the_preview(site):

@@ -12,9 +12,11 @@ from connserver.cluster.admin_api.objects import ListUndos
 from connserver.cluster.admin_api.players import CloseRoom
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
-from connserver.protocol.ids import named_id
+from connserver.limits import STALLED_LOAN_S
+from connserver.protocol.ids import named_id, parse_oid
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.in_flight import users_in_transactions
+from partition.messages.operations import Address, Loan, WriteBack
 from partition.sql_views.in_flight import overlaid_images
 from tests.support.undo import moment, operated
 from tests.unit.partition.features.transactions import market
@@ -211,6 +213,30 @@ def test_an_undo_gives_way_to_an_older_transaction_that_needs_its_objects(game):
         world.advance(0.1)
         game.begin_undo(plan)
     assert (game.result(), game.gold(game.ann, eve)) == (("done", ""), [11, 9])
+
+
+def test_an_undo_keeps_its_loans_while_it_waits_for_a_younger_one_until_that_stalls(game):
+    world, (first, second), bob = game.world, game.world._cluster.groups, parse_oid(game.bob.oid)
+    game.ann.call("market.take", other=game.bob, amount=2)
+    plan, loan = game.plan(), Loan(bob, bob, (world.now + 1, 0), "market.take", bob, bob)
+    with second.event(world.now):
+        second.loans.begin(bob, loan)
+    game.begin_undo(plan)
+    assert first.store.lent
+    world.advance(STALLED_LOAN_S + 1)
+    assert not first.store.lent and game.result()[0] == "running"
+    with second.event(world.now):
+        second.router.send(bob, WriteBack(loan.ticket, Address(bob)))
+    world.advance(0.1)
+    assert (game.result(), game.gold(game.ann, game.bob)) == (("done", ""), [10, 10])
+
+
+def test_an_undo_is_refused_rather_than_hold_loans_for_a_group_that_is_down(game):
+    game.ann.call("market.take", other=game.bob, amount=2)
+    plan, outbox = game.plan(), game.world._cluster.groups[0].outbox
+    with patch.object(outbox, "is_unreachable", lambda group: group == 1):
+        game.begin_undo(plan)
+    assert (game.result(), game.gold(game.ann)) == (("refused", "group 1 is not responding"), [12])
 
 
 def test_a_second_undo_is_refused_while_one_holds_loans(game):

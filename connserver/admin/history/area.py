@@ -13,7 +13,7 @@ from itertools import takewhile
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.history.area_entities import AreaEntities, last_state, protection
+from connserver.admin.history.area_entities import AreaEntities, protection
 from connserver.admin.history.change import Change, fields_of, title
 from connserver.admin.history.execution import check_size
 from connserver.admin.history.payments import payments_among
@@ -128,7 +128,7 @@ class _Restore:
         history, layout = self._history, self._layout
         left, top, right, bottom = (each * layout.resolution // CHUNK_TILES for each in layout.corners)
         for oid in self._changed:
-            image = last_state(history, oid)
+            image = history.last_state(oid)
             fields = fields_of(image) or {}
             if image is None or image.kind != layout.chunk_kind or not is_chunk(image.kind, fields):
                 continue

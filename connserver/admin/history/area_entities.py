@@ -92,7 +92,7 @@ class AreaEntities:
 
     def _read(self, body: int) -> _Changed | None:
         history, layout = self._history, self._layout
-        image = last_state(history, body)
+        image = history.last_state(body)
         if image is None or image.kind not in layout.entity_kinds or not (fields := fields_of(image)):
             return None
         if place_of(fields["zone"]) != layout.place or (entity := history.entity(body)) is None:
@@ -284,7 +284,7 @@ class AreaEntities:
         if partition not in self._former_timers:
             timers = {timer.oid: timer for timer in history.timers_in(partition)}
             for oid in history.changed_in(partition, self._since):
-                if (last := last_state(history, oid)) is not None and last.kind == TIMER:
+                if (last := history.last_state(oid)) is not None and last.kind == TIMER:
                     timers.pop(oid, None)
                     changes = list(takewhile(lambda each: each.at > self._since, history.stored_changes(oid)))
                     if changes and timer_of(changes[-1]) and changes[-1].before is not None:
@@ -293,11 +293,6 @@ class AreaEntities:
             for timer in timers.values():
                 by_target.setdefault(_timer_fields(timer).get("target", 0), []).append(timer)
         return self._former_timers[partition]
-
-
-def last_state(history: HistoryReader, oid: int) -> Image | None:
-    """Return what is stored under an id, or else what was deleted there last."""
-    return history.stored_image(oid) or next((each.before for each in history.stored_changes(oid)), None)
 
 
 def protection(history: HistoryReader, changes: list[Change], plan: Plan, options: Options) -> Reason | None:

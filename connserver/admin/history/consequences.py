@@ -136,9 +136,17 @@ class _Search:
                 yield Link(row.action, end.row.action, "end", row.key, end.row.key)
 
     def _is_followed(self, row: Row, end: TimerEnd, timer: bytes | None) -> bool:
-        """A player who happens to start the clock of a guild or a world does not own all its runs."""
+        if timer is None:  # a patch has replaced it, and any other state names the same object
+            last = self._history.last_state(end.oid)
+            timer = last.data if last else None
         target = target_of(timer)
-        return bool(row.user_name and not end.idle_runs) or not (target and self._lineage.is_shared(target))
+        if self._for_undo and self._is_skipped(self._lineage.last_kind(target)):
+            return False
+        # A player who happens to start the clock of a guild or a world does not own all its runs.
+        return bool(row.user_name and not end.idle_runs) or not self._lineage.is_shared(target)
+
+    def _is_skipped(self, kind: str) -> bool:
+        return self._history.declarations.undo_policy(kind) == "skip"
 
     def _note_pending(self, row: Row, end: TimerEnd, *, is_set_again: bool) -> None:
         """Note a timer that repeats, by `every_s` or because the run of a timer on its object set it."""
@@ -169,7 +177,7 @@ class _Search:
             if not row.is_creation or row.kind == TIMER or local_of(row.oid) >= FIRST_NAMED_LOCAL:
                 continue  # which leaves out avatars
             found.created[row.oid] = row.action
-            if history.entity(row.oid) is not None:
+            if history.entity(row.oid) is not None and not self._is_skipped(row.kind):
                 spawned[row.oid] = row.action
                 if row.kind in history.declarations.kinds and history.declarations.kinds[row.kind].is_active:
                     found.active[row.oid] = row.action

@@ -106,6 +106,8 @@ class EntityHistory:
     def _body_before(self, arrival: Change | None) -> int | None:
         """Return the body of the stay before this row, or else of the newest unread stay."""
         epoch = _epoch(arrival) if arrival else 0
+        if arrival and not epoch and _fields(arrival) and not is_avatar_state(_fields(arrival)):
+            return None  # that was its first stay, so the slow search for other bodies would find none
 
         def fits(row: Change) -> bool:
             return _epoch(row) == epoch - 1 if epoch else row.called != HANDOVER

@@ -161,9 +161,11 @@ class Lineage:
 
     def kind_of(self, row: Row) -> str:
         """Return the kind of a row's object."""
-        if row.kind:
-            return row.kind
-        known = self._reader.stored_image(row.oid) or self._edge(row.oid, "DESC")
+        return row.kind or self.last_kind(row.oid)
+
+    def last_kind(self, oid: int) -> str:
+        """Return the kind of an object, even if it has been deleted."""
+        known = self._reader.stored_image(oid) or self._edge(oid, "DESC")
         return "" if known is None else known.kind
 
     def is_shared(self, oid: int) -> bool:

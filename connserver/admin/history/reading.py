@@ -215,6 +215,10 @@ class HistoryReader:
             self._images[oid] = None if row is None or row[2] is None else Image(ObjectId(oid), *row)
         return self._images[oid]
 
+    def last_state(self, oid: int) -> Image | None:
+        """Return what is stored under an id, or else what was deleted there last."""
+        return self.stored_image(oid) or next((change.before for change in self.stored_changes(oid)), None)
+
     def stored_timers(self, oid: int) -> list[Image]:
         """Return the pending timers of an id, which are stored in its partition."""
         if (partition := partition_of(oid)) not in self._timers:

@@ -11,7 +11,7 @@ one queue, so only one runs at a time: all begin in the first group, which refus
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
@@ -41,8 +41,10 @@ from partition.messages.operations import (
 from partition.objects.kinds import TIMER
 from partition.undo.steps import Expectation, Step
 
-CALLED = "undo"
+CALLED: Final = "undo"
 """What the history and `status` show in place of a method."""
+PARTS_PER_TURN: Final = 100
+"""A larger undo continues in later turns, so that the group keeps serving its other objects."""
 
 
 class UndoTransactions:
@@ -79,7 +81,11 @@ class UndoTransactions:
         if self._recall.covers(undo.ticket):
             self._refuse(undo, "a recovery has interrupted it")
             return
+        end = undo.at + PARTS_PER_TURN
         while undo.at < len(undo.parts):
+            if undo.at == end:
+                self._continue_later(undo)
+                return
             part = undo.parts[undo.at]
             body = part.to.stored_id
             if address := self._elsewhere(part):
@@ -110,6 +116,9 @@ class UndoTransactions:
     def _send(self, undo: UndoTransaction, address: Address) -> None:
         undo.parts[undo.at] = replace(undo.parts[undo.at], to=address)
         self._router.send(address.stored_id, undo)
+
+    def _continue_later(self, undo: UndoTransaction) -> None:
+        self._router.send_after_commit(undo.parts[undo.at].to.stored_id, undo)
 
     def _wait(self, undo: UndoTransaction, body: int) -> None:
         loan = self._loans.loan_of(body)
@@ -201,7 +210,12 @@ class UndoTransactions:
     # --- after the commit point ---
 
     def _write(self, undo: UndoTransaction) -> None:
+        end = undo.at - PARTS_PER_TURN
         while undo.at >= 0:
+            if undo.at == end:
+                self._recall.note_forwarded(undo.ticket)
+                self._continue_later(undo)
+                return
             part, problem = undo.parts[undo.at], "a recovery has lost part of it"
             body = self._loans.bodies.get(part.to.oid)
             if body is None:
