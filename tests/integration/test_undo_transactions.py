@@ -257,7 +257,8 @@ def test_a_room_closes_only_after_the_undo_has_returned_its_object(game):
     game.since = moment(game.world)
     game.bob.call("table.bet", room=room, payer=game.bob)
     plan = game.undos.plan(game.bob.user, game.since)
-    with game.world.hold(1):
+    # A hook that waits for the object would keep the room open too.
+    with patch.dict(game.world._cluster.plugins.rooms["table"].hooks, clear=True), game.world.hold(1):
         game.begin_undo(plan)
         game.undos.admin.call(CloseRoom(group=0, room=room))
         game.world.advance(0.5)
