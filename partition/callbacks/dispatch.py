@@ -451,17 +451,18 @@ class Dispatcher:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
             mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
-        if self.causes is None or not (outcome.images or effects or outcome.edits):
+        return outcome if self.causes is None else self._record_run(outcome, caller, context.method, targets)
+
+    def _record_run(
+        self, outcome: Outcome, caller: Caller, method: Method, targets: Iterable[Object]
+    ) -> Outcome:
+        """Add a handler's run to the history, with its source if an entity has begun the action."""
+        if not (outcome.images or outcome.effects or outcome.edits):
             return outcome
-        hook = context.method.attribute
-        if (
-            hook in ENTITY_HOOKS
-            and not (caller.user or caller.action)
-            and self._level >= FeatureLevel.RETRIES
-        ):
-            for target in targets:
-                caller = with_source(caller, hook, target)
-        return self.record_cause(outcome, caller, context.method.name)
+        is_own_act = method.attribute in ENTITY_HOOKS and not (caller.user or caller.action)
+        for target in targets if is_own_act and self._level >= FeatureLevel.RETRIES else ():
+            caller = with_source(caller, method.attribute, target)
+        return self.record_cause(outcome, caller, method.name)
 
     def _roll_back(self, invocation: Invocation, context: RunContext, error: BaseException) -> Outcome:
         """Undo a handler that has raised `error`. Any exception, even SystemExit, fails only its call."""
