@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS, STEP_CREDIT_S
@@ -33,7 +33,7 @@ from connserver.runtime.metrics import Histogram
 from partition.callbacks import object_administration
 from partition.callbacks.blocked import MustBorrow
 from partition.callbacks.borrowing import cannot_borrow, with_objects
-from partition.callbacks.causes import Causes, is_payment, new_payment
+from partition.callbacks.causes import ENTITY_HOOKS, Causes, is_payment, new_payment, with_source
 from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
@@ -451,7 +451,18 @@ class Dispatcher:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
             mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
-        return outcome if self.causes is None else self.record_cause(outcome, caller, context.method.name)
+        return outcome if self.causes is None else self._record_run(outcome, caller, context.method, targets)
+
+    def _record_run(
+        self, outcome: Outcome, caller: Caller, method: Method, targets: Iterable[Object]
+    ) -> Outcome:
+        """Add a handler's run to the history, with its source if an entity has begun the action."""
+        if not (outcome.images or outcome.effects or outcome.edits):
+            return outcome
+        is_own_act = method.attribute in ENTITY_HOOKS and not (caller.user or caller.action)
+        for target in targets if is_own_act and self._level >= FeatureLevel.RETRIES else ():
+            caller = with_source(caller, method.attribute, target)
+        return self.record_cause(outcome, caller, method.name)
 
     def _roll_back(self, invocation: Invocation, context: RunContext, error: BaseException) -> Outcome:
         """Undo a handler that has raised `error`. Any exception, even SystemExit, fails only its call."""
