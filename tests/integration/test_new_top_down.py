@@ -19,12 +19,14 @@ pytestmark = [
     pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH"),
 ]
 
+TOUCH_SCREEN = "--blink-settings=primaryPointerType=2,availablePointerTypes=2"
+
 
 @pytest.mark.parametrize(
     ("template", "result"),
     [("world", {"gold": 20, "potion": 3}), ("survival", {"wood": 3, "farthestTile": 492})],
 )
-def test_taps_and_keys_play_the_game(template: str, result: dict[str, int], tmp_path: Path) -> None:
+def test_a_phone_plays_the_game(template: str, result: dict[str, int], tmp_path: Path) -> None:
     game = tmp_path / "game"
     scaffold(Game(name="game", gateway_port=9000), game, template)
     shutil.copy(Path(__file__).with_name("top_down_pilot.js"), game / "web")
@@ -35,10 +37,14 @@ def test_taps_and_keys_play_the_game(template: str, result: dict[str, int], tmp_
         page = game / "web" / "index.html"
         piloted = page.read_text().replace("game.js", "top_down_pilot.js")
         page.write_text(piloted.replace("<script", f"<script>GATEWAYS = {gateways}</script><script"))
+        (game / "web" / "phone.html").write_text(
+            '<iframe src="index.html" width="667" height="375"></iframe>'
+        )
         site = FolderSite(game / "web")
         try:
-            with Browser(tmp_path / "profile", site.url("index.html")):
-                assert site.told.get(timeout=PAGE_S) == result
+            with Browser(tmp_path / "profile", site.url("phone.html"), TOUCH_SCREEN):
+                told = site.told.get(timeout=PAGE_S)
         finally:
             site.close()
+        assert told == {"result": result, "faults": [], "stick": [[0, 0], [-30, 10], [0, 0]]}
         assert cluster.down() == 0

@@ -1,4 +1,5 @@
-// Plays the page of a new `world` or `survival` game with taps and keys, and reports the result or the first error.
+// Plays the page of a new `world` or `survival` game with taps, keys and the stick, and reports the result or the first error.
+// The page is in a frame, which it resizes to the screens of phones.
 import { pointOf } from "./stage.js";
 
 const report = result => fetch("/told", { method: "POST", body: JSON.stringify(result) });
@@ -43,8 +44,57 @@ async function runIntoFence(world) {
     await frame();
     farthest = Math.max(farthest, me.x);
   }
+  document.body.dispatchEvent(new KeyboardEvent("keyup", { code: "KeyD", bubbles: true }));
   return { wood: me.fields.bag.wood, farthestTile: Math.floor(farthest) };
 }
 
+/** Returns what the stick passes to the library: near its middle, tilted, after another finger's tap, and after its release. */
+async function useStick(world) {
+  const stick = document.getElementById("stick"), { x, y, width, height } = stick.getBoundingClientRect();
+  const touch = (type, dx, dy, pointerId = 1) => stick.dispatchEvent(
+    new PointerEvent(type, { clientX: x + width / 2 + dx, clientY: y + height / 2 + dy, pointerId, bubbles: true }));
+  const vectors = [], steer = world.steer.bind(world), start = world.me.x;
+  world.steer = (...vector) => {
+    vectors.push(vector);
+    steer(...vector);
+  };
+  touch("pointerdown", 4, -3);
+  touch("pointermove", -30, 10);
+  touch("pointerup", 0, 0, 2);
+  await until(() => world.me.x < start - 1);
+  touch("pointerup", -30, 10);
+  await until(() => !world.me.moving);
+  return vectors;
+}
+
+/** Lists the controls that are too small for a finger, off the screen or covered, and says if they hide too much of it. */
+async function findLayoutFaults(width, height) {
+  Object.assign(frameElement, { width, height });
+  await until(() => innerWidth === width && innerHeight === height);
+  const faults = [], select = selector => [...document.querySelectorAll(selector)];
+  const check = control => {
+    control.scrollIntoView({ block: "nearest" });
+    const box = control.getBoundingClientRect(), name = `${width}x${height}: ${control.id || control.ariaLabel || control.textContent}`;
+    if (Math.min(box.width, box.height) < 44) faults.push(`${name} is too small`);
+    const edges = [[0.05, 0.5], [0.95, 0.5], [0.5, 0.05], [0.5, 0.95]];
+    if (!edges.every(([x, y]) => control.contains(document.elementFromPoint(box.x + x * box.width, box.y + y * box.height)))) faults.push(`${name} is covered`);
+  };
+  select("footer :is(button, input, #stick)").forEach(check);
+  press("KeyB");
+  select("#panel :is(button, input)").forEach(check);
+  press("KeyB");
+  const boxes = select("header, #minimap, #stick, #say, #tools, .round").map(part => part.getBoundingClientRect());
+  const share = boxes.reduce((sum, box) => sum + box.width * box.height, 0) / (width * height);
+  if (width > height && share > 0.25) faults.push(`${width}x${height}: the controls cover ${share}`);
+  return faults;
+}
+
+async function play({ world }) {
+  const result = { ...await { realm: buyPotion, wilds: runIntoFence }[world.name](world) }, faults = [];
+  press("Escape");
+  for (const size of [[375, 667], [844, 390], [667, 375]]) faults.push(...await findLayoutFaults(...size));
+  return { result, faults, stick: await useStick(world) };
+}
+
 addEventListener("error", ({ message }) => report(message));
-import("./game.js").then(({ world }) => ({ realm: buyPotion, wilds: runIntoFence })[world.name](world)).catch(String).then(report);
+import("./game.js").then(play).catch(String).then(report);

@@ -27,6 +27,7 @@ COMMON: Final = {
 
 TOP_DOWN: Final = {
     "topdown/chat.py": "plugin/chat.py",
+    "topdown/spawning.py": "plugin/spawning.py",
     "topdown/connection.js": "web/connection.js",
     "topdown/controls.js": "web/controls.js",
     "topdown/hud.js": "web/hud.js",
@@ -108,6 +109,7 @@ GAMES: Final = {
         "survival/camp.py": "plugin/camp.py",
         "survival/items.py": "plugin/items.py",
         "survival/gathering.py": "plugin/gathering.py",
+        "survival/regrowth.py": "plugin/regrowth.py",
         "survival/building.py": "plugin/building.py",
         "survival/combat.py": "plugin/combat.py",
         "survival/friends.py": "plugin/friends.py",
