@@ -46,5 +46,5 @@ def test_a_phone_plays_the_game(template: str, result: dict[str, int], tmp_path:
                 told = site.told.get(timeout=PAGE_S)
         finally:
             site.close()
-        assert told == {"result": result, "faults": [], "stick": [[0, 0], [-30, 10], [0, 0]]}
+        assert told == {"result": result, "faults": [], "stick": [[0, 0], [-10, 30], [0, 0]]}
         assert cluster.down() == 0

@@ -53,16 +53,16 @@ async function useStick(world) {
   const stick = document.getElementById("stick"), { x, y, width, height } = stick.getBoundingClientRect();
   const touch = (type, dx, dy, pointerId = 1) => stick.dispatchEvent(
     new PointerEvent(type, { clientX: x + width / 2 + dx, clientY: y + height / 2 + dy, pointerId, bubbles: true }));
-  const vectors = [], steer = world.steer.bind(world), start = world.me.x;
+  const vectors = [], steer = world.steer.bind(world), start = world.me.y;
   world.steer = (...vector) => {
     vectors.push(vector);
     steer(...vector);
   };
   touch("pointerdown", 4, -3);
-  touch("pointermove", -30, 10);
+  touch("pointermove", -10, 30);
   touch("pointerup", 0, 0, 2);
-  await until(() => world.me.x < start - 1);
-  touch("pointerup", -30, 10);
+  await until(() => world.me.y > start + 0.5);
+  touch("pointerup", -10, 30);
   await until(() => !world.me.moving);
   return vectors;
 }
