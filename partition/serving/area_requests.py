@@ -59,7 +59,7 @@ def _describe_area(request: DescribeArea, group: Group, now: float) -> AreaLayou
         partitions=sorted({partition_of(region.address) for region in regions if region is not None}),
         chunk_kind=chunk_kind(world.name),
         entity_kinds=[kind.kind.name for kind in kinds],
-        blocking_kinds=[kind.kind.name for kind in kinds if kind.declared.blocks],
+        immobile_kinds=[kind.kind.name for kind in kinds if kind.declared.size],
         now=now,
         world_offset=group.dispatcher.world_offset,
     )

@@ -124,7 +124,7 @@ class AreaEntities:
                 continue  # the map has put it there
             if not entity.is_from_area and (entity.now is None or not is_here):
                 untraced[kind] += (
-                    is_here and kind not in self._layout.blocking_kinds and not state["spawn_point"]
+                    is_here and kind not in self._layout.immobile_kinds and not state["spawn_point"]
                 )
             elif entity.now is None and self._would_end_again(entity):
                 ended[kind] += 1

@@ -91,7 +91,7 @@ class AreaLayout(AdminRecord):
     chunk_kind: str
     entity_kinds: list[str]
     """Without avatars and projectiles."""
-    blocking_kinds: list[str]
+    immobile_kinds: list[str]
     now: float
     world_offset: float
 
