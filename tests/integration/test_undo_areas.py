@@ -15,6 +15,8 @@ from connserver.protocol.ids import named_id, parse_oid
 from connserver.world import TileMap
 from partition.archive.purge import HistoryPurge, KindNames
 from partition.features.administration import undo_transactions
+from partition.features.worlds.layout import zone_address
+from partition.messages.world_operations import ClearZone
 from tests.support.builders import GRASS, WALL, WOOD, enter
 from tests.support.griefing import LASTS_S, griefed, meadow
 from tests.support.meshes import load_mesh, quad
@@ -197,9 +199,25 @@ def test_an_instance_is_restored_alone_and_never_across_its_reset(site):
     site.act(site.ann, "build", 34)
     restore(site, corners=None, instance=home)
     assert site.columns() == [33, 34]
-    erase(site, "eve")
+    zone = f"{next(iter(site.world._cluster.plugins.worlds))}:main/{home}"
+    group = site.world._cluster.groups[site.world.group_of(eve)]
+    with group.event():
+        group.router.send(zone_address(zone), ClearZone(zone))
+    site.world.advance(1)
     with pytest.raises(ClusterError, match="has been reset since then, which is final"):
         plan_of(site, instance=home)
+
+
+def test_an_erasure_removes_the_users_instance_from_the_history(site):
+    eve = enter(site.world, "eve")
+    home = eve.me["id"]
+    site.world.place(eve, (30, 10), instance=home)
+    site.world.advance(0.3)
+    site.act(eve, "build", 33)
+    mark(site)
+    erase(site, "eve")
+    plan = plan_of(site, instance=home)
+    assert not plan.objects
 
 
 def test_an_area_of_a_3d_map_is_given_in_units(postgres, tmp_path):

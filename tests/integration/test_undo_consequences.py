@@ -129,7 +129,7 @@ def test_a_tree_that_is_due_to_regrow_returns_during_an_upgrade(wilds):
         group.dispatcher.level = FeatureLevel.CLUSTER_TIME
     wilds.undos.execute(wilds.undos.plan("griefer", wilds.since))
     wilds.undos.execute(wilds.undos.plan("owner", wilds.since - timedelta(hours=1)))
-    assert wilds.world.tile("props", *TREE) and not wilds.world.all("regrowth")
+    assert wilds.world.tile("props", *TREE) and not wilds.world.all("stump")
 
 
 # --- timers ---
