@@ -51,7 +51,8 @@ class FeatureLevel(IntEnum):
     cluster's clock came with this level, but its readings are sent at any level."""
     RETRIES = 8
     """Repeating and borrowing timers, room hooks that are stored until they can run, the owners of instances,
-    steering at any angle, undos that are transactions, and the sources of entities' actions in the history.
+    steering at any angle, maps with floors, undos that are transactions, and the sources of entities' actions
+    in the history.
     """
 
 

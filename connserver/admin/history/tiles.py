@@ -146,7 +146,9 @@ def blocked_only_in(chunk: Fields | None, other: Fields | None) -> list[tuple[in
     if _blockers(chunk) == _blockers(other):
         return []
     ours, theirs = read_blockers(_blockers(chunk)), read_blockers(_blockers(other))
-    return [(oid, index) for oid in sorted(ours.keys() - theirs.keys()) for index in ours[oid][1]]
+    return [
+        (oid, index % CHUNK_AREA) for oid in sorted(ours.keys() - theirs.keys()) for index in ours[oid][1]
+    ]
 
 
 def describe_tiles(

@@ -11,6 +11,7 @@ from connserver.plugin.impacts import deletions
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.stored_data import find_dropped, stored_data
+from partition.features.worlds.terrain.keeping import ChunkKeeper
 from partition.testing import TestWorld
 from partition.versions.impact.assess import assess
 from partition.versions.impact.census import Census
@@ -161,9 +162,10 @@ def test_timers_wait_for_a_map_that_a_late_migration_hides(farms: Farms) -> None
 
 @pytest.mark.parametrize("edits", [{'"w.': '".w'}, {'"well", 3': '"well", 4'}])
 def test_moving_the_spawn_point_of_an_entity_with_data_needs_consent(
-    farms: Farms, edits: dict[str, str]
+    farms: Farms, edits: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = farms.settled()
+    monkeypatch.setattr(ChunkKeeper, "_store", lambda *_: False)  # as in the minutes after an upgrade
     go_home(world, "newcomer")  # the only farm whose chunk is not stored
     for well in (wells := world.all("well")):
         world.put(well, coins=5)
