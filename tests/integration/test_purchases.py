@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -186,7 +186,8 @@ def stall_workers(cluster: Cluster, node: str) -> None:
         os.kill(pid, signal.SIGSTOP)
     time.sleep(STALL_S)
     for pid in pids:
-        os.kill(pid, signal.SIGCONT)
+        with suppress(ProcessLookupError):  # the stall is long enough for a primary to be aborted as hung
+            os.kill(pid, signal.SIGCONT)
 
 
 def listed(cluster: Cluster, kind: str, *options: str) -> list[dict[str, Any]]:
