@@ -30,7 +30,8 @@ FILES: Final = {
     "etc/hosts": "127.0.0.1 localhost server\n",
     "etc/initramfs-tools/conf.d/small": "MODULES=list\n",
     "etc/sudoers.d/admin": f"{USER} ALL=(ALL) NOPASSWD: ALL\n",
-    "etc/systemd/network/wired.network": "[Match]\nType=ether\n[Network]\nDHCP=ipv4\n",
+    # By driver, or systemd would also take the interfaces of containers out of Docker's bridge.
+    "etc/systemd/network/wired.network": "[Match]\nDriver=virtio_net\n[Network]\nDHCP=ipv4\n",
     "usr/sbin/policy-rc.d": "#!/bin/sh\nexit 101\n",
 }
 
