@@ -56,7 +56,22 @@ Direction = Annotated[int, Bounds(min=-1, max=1)]
 """A component of one of eight directions, for an override of `Avatar.steer` that takes no others."""
 
 Heading = Annotated[int, Bounds(min=-HEADING_SCALE, max=HEADING_SCALE)]
-"""A component of a direction at any angle: an integer from -100 to 100. See `Avatar.steer`."""
+"""A component of a direction at any angle: an integer from -100 to 100. See `Avatar.steer`.
+
+Example:
+
+    from connserver.world import Avatar, Heading, TileMap, World
+
+    swamp = World(plugin, "swamp", TileMap.empty(64, 64))
+
+    @swamp.avatar("wader")
+    class Wader(Avatar):
+        is_stuck: bool = False
+
+        def steer(self, ctx: Context, dx: Heading, dy: Heading) -> None:
+            if not self.is_stuck:
+                super().steer(ctx, dx, dy)
+"""
 
 
 class Avatar(Entity):
@@ -107,8 +122,8 @@ class Avatar(Entity):
     def on_delete(self, ctx: Context) -> None:
         """Called before the avatar is deleted with its user. Remove what it owns here, with `ctx.call`.
 
-        A later user with the same login name gets the same `ref`. Instances that are named by the avatar's
-        `ref` are cleared without this handler.
+        A later user with the same login name gets the same `ref`. Instances that the user owns, or that
+        are named by the avatar's `ref`, are cleared without this handler.
         """
 
     @method(CLICK, fast=True, rate_hz=20)
