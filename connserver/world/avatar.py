@@ -66,11 +66,10 @@ Example:
 
     @swamp.avatar("wader")
     class Wader(Avatar):
-        is_stuck: bool = False
+        is_dizzy: bool = False
 
         def steer(self, ctx: Context, dx: Heading, dy: Heading) -> None:
-            if not self.is_stuck:
-                super().steer(ctx, dx, dy)
+            super().steer(ctx, *((-dx, -dy) if self.is_dizzy else (dx, dy)))
 """
 
 

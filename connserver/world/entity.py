@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from functools import partial
 from math import dist, inf
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, TypeVar, cast
 
@@ -371,8 +372,8 @@ class Entity(Object):
     def _cs_follow(self, target: Position, speed: float | None, distance: float) -> bool:
         if (line := self._cs_line_to(target)) is None:
             return False
-        goal, route, time = line[1], read_route(self.route), running.get().world_time
-        if dist(*line) <= distance and self.can_see(target if self._has_intent else goal):
+        goal = line[1]
+        if dist(line[0], goal) <= distance and self.can_see(target if self._has_intent else goal):
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
             if arrives:
@@ -381,14 +382,19 @@ class Entity(Object):
         checked_speed = self._checked_speed(speed)
         if self._has_intent and self._cs_is_obstacle(target):
             return self._cs_approach(target, checked_speed)
-        is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
+        route = read_route(self.route)
+        is_on_course = running.get().world_time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
-        return self._cs_walk_to(goal, speed=speed)
+        return self._cs_walk_to(goal, speed)
 
-    def _cs_walk_to(self, goal: Point, **options: Any) -> bool:
+    def _cs_walk_to(self, goal: Point, speed: float | None = None) -> bool:
         """Call `walk_to`. An override from before there were floors takes only two numbers."""
-        return self.walk_to(goal, **options) if self._cs_has_floors else self.walk_to(*goal, **options)
+        if self._cs_has_floors:
+            return self.walk_to(goal, speed=speed)
+        return (
+            self.walk_to(goal[0], goal[1]) if speed is None else self.walk_to(goal[0], goal[1], speed=speed)
+        )
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
         """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
@@ -468,12 +474,11 @@ class Entity(Object):
         return is_on_course or self._walk_beside(obstacle, speed)
 
     def _walk_beside(self, obstacle: Position, speed: float | None = None) -> bool:
-        tiles = self.tiles.floor_at(_point_of(obstacle))
+        center, distance = _point_of(obstacle), partial(dist, self.position)
+        tiles = self.tiles.floor_at(center)
         free = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
-        nearest = sorted((min(side, key=self.distance_to) for side in free if side), key=self.distance_to)
-        return any(
-            self._cs_walk_to(on_floor_of(_point_of(obstacle), point), speed=speed) for point in nearest
-        )
+        nearest = sorted((min(side, key=distance) for side in free if side), key=distance)
+        return any(self._cs_walk_to(on_floor_of(center, point), speed) for point in nearest)
 
     def _cs_is_blocking(self) -> bool:
         blocks = self.DECLARATION.blocks

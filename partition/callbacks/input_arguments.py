@@ -15,10 +15,10 @@ from msgspec.structs import astuple
 
 from connserver.errors import ClientError, WireError
 from connserver.limits import LARGEST_INTEGER, Limits
-from connserver.protocol.annotations import Primitive, read_annotation
+from connserver.protocol.annotations import OneOf, Primitive, Type, read_annotation
 from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.model import check_message, unpack
-from partition.callbacks.arguments import Parameter, Signature
+from partition.callbacks.arguments import Signature
 
 NO_KEYWORDS: Final[Mapping[str, Any]] = {}
 
@@ -62,12 +62,12 @@ def _record_type(signature: Signature) -> type[msgspec.Struct] | None:
     """A struct with the method's parameters; None unless all are positional numbers or flags."""
     fields: list[tuple[str, Any] | tuple[str, Any, Any]] = []
     for number, parameter in enumerate(signature.parameters):
-        annotation = _scalar_type(parameter)
+        annotation = _scalar_type(read_annotation(parameter.annotation))
         if annotation is None or parameter.keyword:
             return None
         if parameter.required:
             fields.append((f"f{number}", annotation))
-        elif type(parameter.default) in (int, float, bool):
+        elif type(parameter.default) in (int, float, bool, type(None)):
             fields.append((f"f{number}", annotation, parameter.default))
         else:
             return None
@@ -75,8 +75,10 @@ def _record_type(signature: Signature) -> type[msgspec.Struct] | None:
     return msgspec.defstruct("Arguments", fields, rename=names, forbid_unknown_fields=True, gc=False)
 
 
-def _scalar_type(parameter: Parameter) -> Any:
-    word = read_annotation(parameter.annotation)
+def _scalar_type(word: Type) -> Any:
+    if isinstance(word, OneOf):  # of an optional number; an explicit null takes the slow path
+        others = [each for each in word.options if not (isinstance(each, Primitive) and each.name == "null")]
+        return _scalar_type(others[0]) if len(others) == 1 else None
     if not isinstance(word, Primitive) or word.cls or word.constraints:
         return None
     if word.name == "boolean":

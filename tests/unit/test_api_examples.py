@@ -150,6 +150,7 @@ def use(plugin: Plugin, until_s: float) -> None:
             assert reply["status"] == 0 or reply["error"] == "refused", reply
     for name, declared in world._cluster.plugins.worlds.items():
         view = ann.world(name)
+        view.steer(0, 0)
         for method_name in declared.methods:
             if not method_name.startswith("avatar."):
                 assert view.call(method_name)["status"] == 0

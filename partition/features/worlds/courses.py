@@ -26,7 +26,7 @@ def wall_between(tiles: TileMap, start: Point, end: Point) -> tuple[float, Point
 def wall_ahead(tiles: TileMap, course: Route, since: float) -> tuple[float, Point] | None:
     """Like `wall_between`, for the rest of a course."""
     if not isinstance(course, ElevatedRoute):
-        return wall_between(tiles, course.position(since), course.destination)
+        return first_wall(tiles, *course.position(since), *course.destination)
     bends = (course.start + distance / course.speed for distance, _ in course.profile())
     for begin, end in pairwise([since, *(time for time in bends if since < time < course.end), course.end]):
         if found := wall_between(tiles, course.position(begin), course.position(end)):

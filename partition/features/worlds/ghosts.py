@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from partition.features.core import Core
 from partition.features.worlds.entries import NOWHERE, Entry
-from partition.features.worlds.layout import Region, neighbors_of
+from partition.features.worlds.layout import Region
 from partition.features.worlds.zone import COLUMN, Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.messages.world_operations import GhostRow, Ghosts, GhostsWanted, ZoneEvent
@@ -80,9 +80,7 @@ class Borders:
     def __init__(self, zone: Zone, stream: int, is_local: Callable[[int], bool]) -> None:
         world, size = zone.world.declared, zone.cell_size
         self.stream = stream
-        self.links = {
-            each.name: Link(each, is_local(each.address)) for each in neighbors_of(world, zone.region)
-        }
+        self.links = {each.name: Link(each, is_local(each.address)) for each in zone.adjacent}
         self.seeing = LinksInReach(
             self.links.values(), size, HANDOVER_MARGIN + VIEW_CELLS * size + LEAD_TILES
         )

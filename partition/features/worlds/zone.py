@@ -21,7 +21,7 @@ from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW
 from connserver.world.places import Point
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
 from partition.features.worlds.entries import NO_BOUNDS, NOWHERE, Entry, Player
-from partition.features.worlds.layout import Region
+from partition.features.worlds.layout import Region, neighbors_of
 from partition.messages.operations import Binding
 from partition.messages.world_operations import GhostRow, ZoneEvent
 
@@ -75,6 +75,7 @@ class Zone:
         self.world = world
         self.region = region
         self.name = region.name
+        self.adjacent = neighbors_of(world.declared, region)
         self.cell_size = world.declared.cell_size
         self.used_at = now
         self.awake_until = 0.0

@@ -28,7 +28,6 @@ from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
 from connserver.world.places import Point, split_place
 from partition.features.core import Core
 from partition.features.worlds.entries import Entry
-from partition.features.worlds.layout import neighbors_of
 from partition.features.worlds.terrain import trails
 from partition.features.worlds.terrain.repairs import Repair, is_scenery
 from partition.features.worlds.terrain.routes import standing_at, tile_at
@@ -138,7 +137,7 @@ class Obstacles:
         return any(
             not self._router.is_local(region.address)
             and region.is_near((left, top, right + side, bottom + side), zone.world.overhang)
-            for region in neighbors_of(zone.world.declared, zone.region)
+            for region in zone.adjacent
         )
 
     def _unindex(self, watch: Watch) -> None:

@@ -102,6 +102,7 @@ class Race(RoomObject):
         x: float,
         gear: Annotated[int, Bounds(min=-1, max=1)],
         on: bool = False,
+        lift: float | None = None,
     ) -> None:
         pass
 
@@ -396,8 +397,8 @@ def test_the_typed_decoder_agrees_with_the_checks_of_a_call(race: Setup) -> None
     for _ in range(3000):
         fields = {
             name: rng.choice(values)
-            for name in ("x", "gear", "on", "other")
-            if rng.random() < 0.9 - 0.8 * (name == "other")
+            for name in ("x", "gear", "on", "lift", "other")
+            if rng.random() < {"lift": 0.5, "other": 0.1}.get(name, 0.9)
         }
         try:
             check_message(fields, Limits(), require_msg=False)
@@ -412,6 +413,14 @@ def test_the_typed_decoder_agrees_with_the_checks_of_a_call(race: Setup) -> None
                 actual = "rejected"
             assert actual == expected, fields
     assert accepted > 50
+
+
+def test_an_optional_number_keeps_the_typed_decoder(race: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    signature = race.cluster.plugins.room_method("race", "race.numbers").signature
+    monkeypatch.setattr(type(signature), "bind", None)
+    decode = InputArguments(signature, Limits()).decode
+    assert decode(b'{"x": 1, "gear": 0}', True)[0] == (1.0, 0, False, None)
+    assert decode(b'{"x": 1, "gear": 0, "lift": 2}', True)[0] == (1.0, 0, False, 2.0)
 
 
 @pytest.mark.slow(after=5)
