@@ -22,6 +22,8 @@ def parse_time(text: str, now: datetime) -> datetime:
     age = parse_duration(text)
     if age is not None:
         return now - age
+    if len(text.strip()) <= 2:
+        raise ValueError("a bare number could be an hour, or an age without its unit")
     try:
         moment = datetime.fromisoformat(text.strip())
     except ValueError:

@@ -17,6 +17,8 @@ from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.reset_fields import ResetField, distinct
+from connserver.world import Entity
+from connserver.world.floors import SPAWN_ELEVATION
 from partition.callbacks.fixed_options import FixedOptions, refuse_changed_options, remember_options
 from partition.callbacks.kept_speeds import kept_speeds
 from partition.callbacks.key_scopes import key_scopes_in_use, refuse_moved_routes
@@ -209,6 +211,8 @@ def _fields(
     for path in sorted(gone):
         if path.partition(".")[0] in kind.transients:
             continue  # it keeps its value, or `find_resets` reports it
+        if path == SPAWN_ELEVATION and issubclass(kind.cls, Entity):
+            continue  # the server's own field, in a world that has lost its floors
         same = [
             successor.rpartition(".")[2]
             for successor, of in successors.items()

@@ -25,6 +25,7 @@ from connserver.protocol.model import Value
 from connserver.protocol.records import convert
 from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from connserver.world.entity import SERVER_FIELDS, Entity
+from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks import policies
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Call, Outcome, operator
@@ -196,6 +197,13 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
         has_undo_transactions=group.dispatcher.level >= FeatureLevel.RETRIES,
+        instance_kinds=[
+            each.kind.name for world in table.worlds.values() for each in world.instances.values()
+        ],
+        maps_with_floors={
+            chunk_kind(name): [*map(world.declared.renamed_maps.stored, world.declared.maps_with_floors)]
+            for name, world in table.worlds.items()
+        },
     )
     return objects.DeclaredKinds(kinds=_declared_kinds(group), details=details)
 

@@ -27,7 +27,7 @@ from connserver.plugin.http import CALLS
 from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.plugin.imports.hooks import PREFIX
 from connserver.plugin.providers import Provider
-from connserver.protocol.elevations import elevation_of
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
@@ -544,10 +544,24 @@ class TestWorld:
         entities.place(self._cluster, _oid(target), at, map, instance)
 
     def tile(
-        self, layer: str | int, x: float, y: float, *, map: str = "", instance: str = "", world: str = ""
+        self,
+        layer: str | int,
+        x: float,
+        y: float,
+        *,
+        map: str = "",
+        instance: str = "",
+        world: str = "",
+        elevation: float | None = None,
     ) -> int:
-        """Return the ID of a tile, however far from the players. `world` is needed if there are several."""
-        return entities.use_tile(self._cluster, world, map, instance, lambda tiles: tiles.tile(layer, x, y))
+        """Return the ID of a tile, however far from the players. `world` is needed if there are several.
+
+        On a map with floors, `elevation` chooses one. By default it is the lowest.
+        """
+        point = elevated(x, y, elevation)
+        return entities.use_tile(
+            self._cluster, world, map, instance, lambda tiles: tiles.floor_at(point).tile(layer, x, y)
+        )
 
     def set_tile(
         self,
@@ -559,10 +573,16 @@ class TestWorld:
         map: str = "",
         instance: str = "",
         world: str = "",
+        elevation: float | None = None,
     ) -> None:
         """Change a tile of an editable world. Players see it after the next `TestWorld.advance`."""
+        point = elevated(x, y, elevation)
         entities.use_tile(
-            self._cluster, world, map, instance, lambda tiles: tiles.set_tile(layer, x, y, tile)
+            self._cluster,
+            world,
+            map,
+            instance,
+            lambda tiles: tiles.floor_at(point).set_tile(layer, x, y, tile),
         )
 
     def overwrite(self, target: Target | Client, kind: str, schema: int, fields: dict[str, Any]) -> None:

@@ -106,6 +106,15 @@ def _with_value_of(source: Fields, fields: Fields, path: Sequence[Any]) -> Field
     return {**fields, name: source[name]}
 
 
+def undone_actions(undos: Mapping[bytes, Sequence[bytes]]) -> dict[bytes, bytes]:
+    """Map the actions that are undone at present to their undos. An undo that was undone does not count."""
+    undone: dict[bytes, bytes] = {}
+    for undo in sorted(undos, reverse=True):
+        if undo not in undone:
+            undone |= dict.fromkeys(undos[undo], undo)
+    return undone
+
+
 def without_zone(entity: Fields) -> dict[str, Any]:
     """Return the fields of an entity that an undo compares."""
     return {name: value for name, value in entity.items() if name not in ZONE_FIELDS}

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver import Ref
 from connserver.admin.history import execution, payments
 from connserver.admin.history.plan import Options
 from connserver.admin.history.records import summarize
@@ -17,10 +18,11 @@ from partition.archive.purge import HistoryPurge, KindNames
 from partition.features.administration import undo_transactions
 from partition.features.worlds.layout import zone_address
 from partition.messages.world_operations import ClearZone
+from tests.support import homes
 from tests.support.builders import GRASS, WALL, WOOD, enter
 from tests.support.griefing import LASTS_S, griefed, meadow
-from tests.support.meshes import load_mesh, quad
-from tests.support.undo import moment
+from tests.support.meshes import HOUSE, load_mesh, quad
+from tests.support.undo import moment, operated
 
 pytestmark = pytest.mark.integration
 
@@ -220,6 +222,72 @@ def test_an_erasure_removes_the_users_instance_from_the_history(site):
     assert not plan.objects
 
 
+def test_flames_that_spread_after_the_plan_are_put_out(site):
+    site.act(site.ann, "build", 28, 29, 30, 31)
+    mark(site)
+    site.spawn(site.mal, "Flame", (28, 11))
+    site.spawn(site.ann, "Flame", (10, 20))
+    site.world.advance(1.2)
+    plan = plan_of(site)
+    site.world.advance(1)
+    site.undos.execute(plan)
+    assert [flame["y"] for flame in site.world.all("flame").values()] == [20]
+    assert "2 more tiles" in plan.remaining[0] and restore(site).is_complete
+    assert site.columns() == [28, 29, 30, 31]
+
+
+def test_a_refilled_chest_is_not_refunded_again(site):
+    chest = site.put_chest(site.ann, (30, 11), 5)
+    mark(site)
+    site.loot(chest, 3)
+    restore(site)
+    (kept,) = site.plan().stays
+    assert f"undo --action {site.last}" in kept.reason
+    site.revert()
+    assert (site.undo(), site.wood(chest, site.mal)) == ([], [5, WOOD])
+
+
+@pytest.mark.parametrize("checked_by", ["command", "worker"])
+def test_a_plan_that_another_undo_has_overtaken_is_refused(site, checked_by):
+    chest = site.put_chest(site.ann, (30, 11), 5)
+    mark(site)
+    site.loot(chest, 2)
+    plan = site.plan()
+    assert site.undo() == []
+    if checked_by == "worker":  # as if both commands had begun at the same moment
+        plan.known_undos |= {site.last}
+    with pytest.raises(
+        ClusterError, match="another undo has " + ("run" if checked_by == "command" else "rev")
+    ):
+        site.undos.execute(plan)
+    assert site.wood(chest, site.mal) == [5, WOOD]
+
+
+def test_an_instance_does_not_return_to_a_deleted_owner(postgres):
+    with operated(postgres, [homes.game()]) as (world, undos):
+        ann, mal = homes.Player(world, "ann"), homes.Player(world, "mal")
+        ann.settle("acre")
+        since = moment(world)
+        mal.do("game.give", farm=homes.farm(world)["id"], to=mal.user)
+        assert not undos.plan("mal", since, Options()).stays
+        undos.admin.call(EraseUser(group=undos.admin.groups.of(named_id("user", "ann")), user="ann"))
+        world.advance(1)
+        (kept,) = undos.plan("mal", since, Options()).stays
+        assert "would return to a deleted user" in kept.reason
+
+
+def test_a_mistyped_instance_is_pointed_out(site):
+    assert "has no instance nope" in plan_of(site, instance="nope").notes[0]
+
+
+def test_a_building_does_not_return_on_a_wall_outside_the_area(site):
+    barn = site.spawn(site.ann, "Barn", (34, 11))
+    mark(site)
+    site.game.ask(site.mal, lambda me, ctx: ctx.call(barn, site.game.Barn._remove))
+    site.act(site.ann, "build", 36)
+    assert reasons(plan_of(site)) == ["would return on ground (36, 12), which has changed outside the area"]
+
+
 def test_an_area_of_a_3d_map_is_given_in_units(postgres, tmp_path):
     with griefed(postgres, load_mesh(tmp_path, quad(0, 0, 60, 60))) as site:
         points = [(20.75, 20.75), (21.25, 20.25), (10.25, 10.25)]
@@ -227,6 +295,39 @@ def test_an_area_of_a_3d_map_is_given_in_units(postgres, tmp_path):
             site.world.set_tile("walls", *point, 1)
         restore(site, corners=(18, 18, 20, 20))
         assert [site.world.tile("walls", *point) for point in points] == [0, 1, 1]
+
+
+@pytest.mark.parametrize("selection", ["user", "area"])
+def test_what_is_built_on_another_floor_is_no_obstacle(postgres, tmp_path, selection):
+    tiles = load_mesh(tmp_path, *HOUSE)
+    with griefed(postgres, tiles) as site:
+        world = site.world
+        safe = world.spawn("safe", at=tiles.from_scene(3, 3, 3))
+        world.set_tile("walls", 5.2, 3.2, 1, elevation=3)
+        world.place(site.mal, tiles.from_scene(4, 3, 5))
+        mark(site)
+        site.loot(safe, 0, smash=True)
+        site.game.ask(site.mal, lambda me, ctx: me.tiles.set_tile("walls", 5.2, 3.2, 0))
+        below = site.spawn(site.ann, "Safe", (5, 3))
+        site.game.ask(site.ann, lambda me, ctx: me.tiles.set_tile("walls", 3.2, 3.2, 2))
+        if selection == "user":
+            assert site.undo() == []
+        else:
+            plan = restore(site, Options(spared=frozenset({parse_oid(below)})), corners=(2, 2, 6, 4))
+            assert reasons(plan) == ["was excluded by the operator"]
+            assert "returns to (3.5, 3.5) at elevation 3" in "".join(each.remark for each in plan.objects)
+        assert [world.fields(each)["elevation"] for each in (safe, below)] == [3, 0]
+        assert [world.tile("walls", 5.2, 3.2, elevation=y) for y in (3, 0)] == [1, 0]
+
+
+def test_what_a_bomb_has_destroyed_is_not_duplicated(site):
+    chest = site.put_chest(site.ann, (30, 11), 5)
+    mark(site)
+    site.spawn(site.mal, "Mine", (30, 12), victim=Ref(parse_oid(chest)))
+    site.world.advance(2)
+    assert [each.remark for each in plan_of(site).objects if each.image.kind == "chest"] == [
+        "returns to (30, 11) with wood 5; its timer cs.expiry returns with its former due time"
+    ]
 
 
 def test_a_restore_that_takes_several_turns_survives_a_crash_after_each(site):

@@ -172,6 +172,9 @@ def test_a_sprinkler_gives_way_to_what_it_replaced(site, then):
     if then == "counts":
         site.world.advance(2)
         assert site.world.fields(sprinkler)["sprays"] == 14
+    if then != "is deleted":
+        site.world.advance(2)
+        assert (site.undo(), kinds(site)) == ([], ["safe"]), "again, after the undo was reverted"
 
 
 def test_an_action_with_too_many_runs_keeps_only_itself(site):
@@ -292,6 +295,28 @@ def test_what_burns_after_the_plan_is_reported_and_undone_next(site):
     assert describe_result(plan, site.undos.execute(plan)).startswith("partly reversed")
     assert "2 more actions" in plan.remaining[0] and (site.columns(), kinds(site)) == ([30], [])
     assert (site.undo(), site.columns(), kinds(site)) == ([], [28, 29, 30], [])
+
+
+def test_flames_that_spread_after_the_plan_do_not_cancel_the_undo(site):
+    site.act(site.ann, "build", 28, 29, 30, 31)
+    site.spawn(site.mal, "Flame", (28, 11))
+    site.world.advance(1.2)
+    plan = site.plan()
+    site.world.advance(1)
+    assert describe_result(plan, site.undos.execute(plan)).startswith("partly reversed")
+    assert site.columns() == [28, 29] and "restore the area" in plan.remaining[0]
+
+
+@pytest.mark.parametrize("later", ["wall", "safe", None])
+def test_a_reverted_undo_returns_no_building_on_later_ones(site, later):
+    site.spawn(site.mal, "Barn", (33, 11))
+    assert site.undo() == []
+    if later == "wall":
+        site.act(site.ann, "build", 35)
+    elif later:
+        site.spawn(site.ann, "Safe", (35, 12))
+    plan = site.undos.plan_action(site.last)
+    assert ["cannot return" in kept.reason for kept in plan.stays] == [True] * bool(later)
 
 
 def test_an_undo_is_refused_if_a_player_uses_a_restless_entity_after_the_plan(site):

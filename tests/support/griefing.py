@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from connserver import Context
+from connserver import Context, Ref
 from connserver.admin.history.plan import Options
 from connserver.world import Entity, nearby
 from tests.support.builders import GRASS, enter, quarry, walls
@@ -99,6 +99,9 @@ def griefed(postgres, tiles=None):
             if smash:
                 self.remove()
 
+        def burst(self, ctx: Context) -> None:
+            self.remove()
+
     @game.world.entity("safe", blocks=True)
     class Safe(Chest):
         pass
@@ -120,6 +123,17 @@ def griefed(postgres, tiles=None):
                 self.on_spawn(ctx)
             else:
                 self.remove()
+
+    @game.world.entity("mine")
+    class Mine(Entity):
+        victim: Ref[Chest]
+
+        def on_spawn(self, ctx: Context) -> None:
+            ctx.timer("fuse").set(self.explode, after_s=1)
+
+        def explode(self, ctx: Context) -> None:
+            ctx.call(self.victim, Chest.burst)
+            self.remove()
 
     @game.world.entity("door", blocks="closed")
     class Door(Entity):
@@ -150,7 +164,23 @@ def griefed(postgres, tiles=None):
                 self.tiles.set_tile("ground", self.columns.pop(), 12, GRASS)
             return 1.0
 
-    vars(game).update({cls.__name__: cls for cls in (Chest, Safe, Shrine, Bomb, Door, Sprinkler, Fire)})
+    @game.world.entity("flame")
+    class Flame(Entity):
+        def on_spawn(self, ctx: Context) -> None:
+            ctx.timer("burn").set(self.burn, after_s=0.5)
+
+        def burn(self, ctx: Context) -> None:
+            self.tiles.set_tile("ground", self.x, 12, GRASS)
+            self.spawn(Flame, at=(self.x + 1, self.y))
+            self.remove()
+
+    @game.world.entity("barn", blocks=True, size=(3, 2))
+    class Barn(Entity):
+        pass
+
+    vars(game).update(
+        {cls.__name__: cls for cls in (Chest, Safe, Shrine, Bomb, Mine, Door, Sprinkler, Fire, Flame, Barn)}
+    )
     with operated(postgres, [game.plugin]) as (world, undos):
         yield Site(game, world, undos)
         world.check()

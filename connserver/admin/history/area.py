@@ -10,17 +10,19 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import takewhile
+from typing import TypeAlias
 from uuid import UUID
 
 from connserver.admin.client import Admin
 from connserver.admin.history.area_entities import AreaEntities, protection
 from connserver.admin.history.change import Change, fields_of, title
 from connserver.admin.history.execution import check_size
+from connserver.admin.history.offspring import remove_offspring
 from connserver.admin.history.payments import payments_among
 from connserver.admin.history.plan import Cause, KeptAction, ObjectUndo, Options, Plan
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.history.selection import Selection
-from connserver.admin.history.tiles import blocked_only_in
+from connserver.admin.history.tiles import blocked_only_in, spot_of
 from connserver.admin.times import format_time
 from connserver.cluster.admin_api.worlds import AreaLayout, DescribeArea
 from connserver.cluster.messages import Image
@@ -29,10 +31,12 @@ from connserver.util.quantities import counted
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, pack_changes, read_changes
 from connserver.world.places import split_place
 from partition.archive.former_states import is_erased
-from partition.features.worlds.layout import zone_address
-from partition.features.worlds.records import StoredInstance, record_id
+from partition.features.worlds.records import instance_id
 from partition.undo.reversal import Fields, MergeRules
 from partition.undo.tiles import TILE_FIELDS, Tile, changed_tiles, describe_tile, is_chunk
+
+Square: TypeAlias = tuple[int, int, int]
+"""A column, a row and a floor."""
 
 
 def plan_area(admin: Admin, area: DescribeArea, since: datetime, options: Options) -> Plan:
@@ -40,10 +44,11 @@ def plan_area(admin: Admin, area: DescribeArea, since: datetime, options: Option
     with open_history(admin, consistent=True) as history:
         if not history.declarations.has_undo_transactions:
             raise ClusterError("an area can be restored after `cs-cluster upgrade --finish`")
-        Selection(admin, history, options)  # which refuses while another undo runs
+        selection = Selection(admin, history, options)  # which refuses while another undo runs
         layout = admin.call(area)
         history.require_since(history.groups, since)
         plan = _Restore(history, layout, since, options).plan(admin)
+    plan.known_undos = selection.undos
     check_size(plan)
     return plan
 
@@ -57,10 +62,11 @@ class _Chunk:
     then: Fields | None
     now: Fields | None
 
-    def square_of(self, index: int) -> tuple[int, int]:
-        """Return the column and row of a tile on the map."""
-        fields, (row, column) = fields_of(self.image) or {}, divmod(index, CHUNK_TILES)
-        return fields["x"] * CHUNK_TILES + column, fields["y"] * CHUNK_TILES + row
+    def square_of(self, spot: int) -> Square:
+        """Return where a tile, or a `spot_of` one, is on the map."""
+        fields, (floor, index) = fields_of(self.image) or {}, divmod(spot, CHUNK_AREA)
+        row, column = divmod(index, CHUNK_TILES)
+        return fields["x"] * CHUNK_TILES + column, fields["y"] * CHUNK_TILES + row, floor
 
 
 class _Restore:
@@ -81,9 +87,14 @@ class _Restore:
         entities.choose(admin, plan, self._options)
         occupied = self._occupied(entities.removed)
         for chunk in self._chunks:
-            for entity, index in blocked_only_in(chunk.then, chunk.now):
-                if (spawn := occupied.get(chunk.square_of(index))) is not None:
+            built = self._built_outside(chunk)
+            for entity, spot in blocked_only_in(chunk.then, chunk.now):
+                if (spawn := occupied.get(chunk.square_of(spot))) is not None:
                     entities.keep(plan, entity, f"would return where {title(spawn)} stands")
+                elif spot in built:
+                    entities.keep(
+                        plan, entity, f"would return on {built[spot]}, which has changed outside the area"
+                    )
         entities.add_to(plan)
         for chunk in self._chunks:
             self._add_chunk(plan, chunk, occupied)
@@ -94,10 +105,20 @@ class _Restore:
         plan.undone = [*reversed(by_action.values())]
         last = history.lineage.attributed(kept.changes[0] for kept in plan.stays)
         plan.stays = [replace(kept, changes=[row]) for kept, row in zip(plan.stays, last, strict=True)]
+        if (instance := split_place(layout.place)[1]) and self._stored_instance() is None:
+            plan.notes.append(f"The map {layout.map} has no instance {instance} at present; check the name.")
         if plan.objects:
             plan.notes.append(
                 "Avatars and everything outside the area stay as they are: players keep what they have "
                 "gathered here since, and get no refund for what they have built."
+            )
+        if kinds := sorted(entities.spreading_kinds):
+            kept = entities.staying(kinds)
+            plan.notes.append(f"Any {' or '.join(kinds)} that appears in the area until then is removed too.")
+            plan.follow_up = lambda admin: (
+                []
+                if remove_offspring(admin, layout, kinds, kept)
+                else [f"More of {', '.join(kinds)} keep appearing; change the plugin to stop them."]
             )
         plan.recheck = lambda _, later: self._late_tiles(later)
         return plan
@@ -108,13 +129,15 @@ class _Restore:
         corners = "({}, {}) to ({}, {})".format(*layout.corners)
         return f"{place}, {corners}, as of {format_time(self._since)} UTC"
 
+    def _stored_instance(self) -> Fields | None:
+        return fields_of(self._history.image(instance_id(f"{self._layout.world}:{self._layout.place}")))
+
     def _refuse_after_reset(self, had_contents: bool) -> None:
         """An erasure resets its user's instances, and cannot be told from other resets afterwards."""
         layout = self._layout
         if not had_contents or not split_place(layout.place)[1]:
             return
-        zone = f"{layout.world}:{layout.place}"
-        stored = fields_of(self._history.image(record_id(StoredInstance.KIND, zone, zone_address(zone))))
+        stored = self._stored_instance()
         if not stored or stored["created_at"] - layout.world_offset > self._since.timestamp():
             raise ClusterError(
                 f"the instance {split_place(layout.place)[1]} has been reset since then, which is final; "
@@ -142,9 +165,16 @@ class _Restore:
         """Return the tiles of the area that differ between two states of a chunk."""
         n = self._layout.resolution
         squares = ((tile, chunk.square_of(tile[1])) for tile in changed_tiles(before, after))
-        return [tile for tile, (x, y) in squares if self._layout.contains(x // n, y // n)]
+        return [tile for tile, (x, y, _) in squares if self._layout.contains(x // n, y // n)]
 
-    def _occupied(self, removed: set[int]) -> dict[tuple[int, int], Image]:
+    def _built_outside(self, chunk: _Chunk) -> dict[int, str]:
+        """Describe the changed tiles of a chunk that are not restored, by `spot_of`."""
+        has_floors = self._history.declarations.has_floors(chunk.image.kind, self._layout.place)
+        outside = changed_tiles(chunk.then, chunk.now).keys() - self._inside(chunk, chunk.then, chunk.now)
+        fields = fields_of(chunk.image) or {}
+        return {spot_of(tile, has_floors): describe_tile(fields, tile) for tile in outside}
+
+    def _occupied(self, removed: set[int]) -> dict[Square, Image]:
         """Map tiles to the blocking entities that have come since the time, and that stay."""
         return {
             chunk.square_of(index): image
@@ -154,7 +184,7 @@ class _Restore:
             if self._history.state(entity, self._since) is None
         }
 
-    def _add_chunk(self, plan: Plan, chunk: _Chunk, occupied: dict[tuple[int, int], Image]) -> None:
+    def _add_chunk(self, plan: Plan, chunk: _Chunk, occupied: dict[Square, Image]) -> None:
         if is_erased(chunk.changes[-1].before):
             plan.stays.append(KeptAction(chunk.changes, "erased", f"{title(chunk.image)} has erased data"))
             return
@@ -165,6 +195,7 @@ class _Restore:
             if (touched := tiles.intersection(changed_tiles(fields_of(row.before), fields_of(row.after))))
         ]
         fields = fields_of(chunk.image) or {}
+        has_floors = self._history.declarations.has_floors(chunk.image.kind, self._layout.place)
 
         def keep(row: Change, kept: set[Tile], cause: Cause, reason: str) -> None:
             if kept := kept & tiles:
@@ -178,7 +209,7 @@ class _Restore:
             if why := protection(self._history, [row], plan, self._options):
                 keep(row, touched, *why)
             for tile in touched:
-                if (entity := occupied.get(chunk.square_of(tile[1]))) is not None:
+                if (entity := occupied.get(chunk.square_of(spot_of(tile, has_floors)))) is not None:
                     keep(row, {tile}, "conflict", f"lies under {title(entity)}, which stays")
         if not tiles:
             return

@@ -21,6 +21,7 @@ from connserver.admin.client import Admin
 from connserver.admin.history.change import Change, fields_of, timer_of, title
 from connserver.admin.history.contents import describe_entity, strings_in
 from connserver.admin.history.entities import EntityHistory
+from connserver.admin.history.lineage import Row
 from connserver.admin.history.plan import (
     Cause,
     KeptAction,
@@ -34,7 +35,7 @@ from connserver.admin.history.reading import HistoryReader
 from connserver.cluster.admin_api.worlds import AreaLayout, LocateBodies
 from connserver.cluster.messages import Image
 from connserver.limits import ADMIN_ROWS
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import format_oid, parse_oid, partition_of
 from connserver.world.entity import SERVER_FIELDS
 from partition.archive.redaction import MARK, REDACTED
 from partition.features.sessions.erasures import Erasure
@@ -89,6 +90,20 @@ class AreaEntities:
     def removed(self) -> set[int]:
         """The entities that the restore removes."""
         return {oid for oid, entity in self._chosen.items() if entity.then is None}
+
+    @property
+    def spreading_kinds(self) -> set[str]:
+        """The kinds of those among them that no player has spawned, and that can spawn more."""
+        unattended = (self._chosen[oid] for oid in self.removed if not self._chosen[oid].changes[-1].user)
+        return {entity.last.kind for entity in unattended if self._is_restless(entity)}
+
+    def staying(self, kinds: Iterable[str]) -> set[int]:
+        """Return the entities of some kinds that the plan knows, and does not remove."""
+        stored = (fields_of(image) or {} for image in self._history.all_images(kinds))
+        return {*self._entities, *(parse_oid(each["entity_id"]) for each in stored if each)} - self.removed
+
+    def _is_restless(self, entity: _Changed) -> bool:
+        return bool(entity.history.timers()) or self._history.declarations.kinds[entity.last.kind].is_active
 
     def _read(self, body: int) -> _Changed | None:
         history, layout = self._history, self._layout
@@ -165,6 +180,17 @@ class AreaEntities:
                 for body_id, (x, y) in located.positions.items():
                     if self._layout.is_whole or self._layout.contains(floor(x), floor(y)):
                         inside.add(entities[body_id])
+                # A short-lived entity can have gone since the snapshot. Its removal then changes nothing.
+                gone = (
+                    entities[each]
+                    for each in bodies[start : start + ADMIN_ROWS]
+                    if each not in located.positions
+                )
+                inside.update(
+                    oid
+                    for oid in gone
+                    if self._entities[oid].then is None and self._entities[oid].is_from_area
+                )
         return inside
 
     def _would_end_again(self, entity: _Changed) -> bool:
@@ -217,13 +243,14 @@ class AreaEntities:
 
     def add_to(self, plan: Plan) -> None:
         """Add the chosen entities and their timers to a plan."""
-        history, kinds = self._history, self._history.declarations.kinds
+        history = self._history
         bodies = {body for entity in self._chosen.values() for body in entity.history.bodies}
         actions = {change.action for entity in self._chosen.values() for change in entity.changes}
         exchanges = {
             row.action
             for row in history.lineage.rows_of(actions)
             if row.oid not in bodies and history.lineage.kind_of(row) not in (TIMER, self._layout.chunk_kind)
+            if not self._is_spent(row)
         }
         for oid, entity in self._chosen.items():
             pending = {timer["name"]: timer for timer in map(_timer_fields, entity.history.timers())}
@@ -233,7 +260,7 @@ class AreaEntities:
                 entity.last, entity.now, entity.then, MergeRules(sensitive=sensitive), tuple(pending), oid
             )
             paths = volatile_paths(undo, (change for change in entity.changes if not change.user))
-            is_restless = entity.then is None and (pending or kinds[entity.last.kind].is_active)
+            is_restless = entity.then is None and self._is_restless(entity)
             exchanged = history.lineage.attributed(
                 each for each in entity.changes if each.action in exchanges
             )
@@ -257,6 +284,11 @@ class AreaEntities:
         plan.notes += transient_notes(
             history.declarations, {each.last.kind for each in self._chosen.values()}
         )
+
+    def _is_spent(self, row: Row) -> bool:
+        """Whether a row is the end of an entity that acted by itself, such as a bomb, which gains nothing."""
+        is_gone = not row.user_name and self._history.stored_image(row.oid) is None
+        return is_gone and next(self._history.stored_changes(row.oid)).action == row.action
 
     def _timer_undos(self, entity: _Changed, pending: dict[str, Fields]) -> Iterator[ObjectUndo]:
         """A timer that makes the same call now as then just goes on."""

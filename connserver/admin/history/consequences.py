@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Set
+from collections.abc import Collection, Iterator, Mapping, Set
 from dataclasses import dataclass, field, replace
 from itertools import groupby, takewhile
 from typing import TYPE_CHECKING, Literal, NamedTuple
@@ -63,22 +63,32 @@ def find_consequences(
     limit: int,
     *,
     ignored: Set[UUID] = frozenset(),
+    undone: Mapping[UUID, UUID] | None = None,
     of_server: bool = False,
     for_undo: bool = False,
 ) -> Consequences:
     """Find up to `limit` further actions. Those of the server are roots only with `of_server`.
 
-    `ignored` are undone already, but may have had consequences since. Only a search `for_undo` finds touches.
+    `ignored` are undone already, but may have had consequences since. `undone` maps actions to their
+    undos. Only a search `for_undo` finds touches.
     """
-    return _Search(history, set(actions), ignored, for_undo).run(limit, of_server)
+    return _Search(history, set(actions), ignored, undone or {}, for_undo).run(limit, of_server)
 
 
 class _Search:
-    def __init__(self, history: HistoryReader, given: set[UUID], ignored: Set[UUID], for_undo: bool) -> None:
+    def __init__(
+        self,
+        history: HistoryReader,
+        given: set[UUID],
+        ignored: Set[UUID],
+        undone: Mapping[UUID, UUID],
+        for_undo: bool,
+    ) -> None:
         self._history = history
         self._lineage = history.lineage
         self._given = given
         self._ignored = ignored
+        self._undone = undone
         self._for_undo = for_undo
         self._found = Consequences()
 
@@ -123,7 +133,7 @@ class _Search:
     def _timer_links(self, rows: list[Row]) -> Iterator[Link]:
         timers = [row for row in rows if row.called == "ctx.timer" and self._lineage.kind_of(row) == TIMER]
         runs = {(row.action, target_of(row.former)) for row in rows if row.kind == TIMER and not row.depth}
-        for row, end in zip(timers, self._lineage.timer_ends(timers), strict=True):
+        for row, end in zip(timers, map(self._past_undos, self._lineage.timer_ends(timers)), strict=True):
             pending = self._history.stored_image(end.oid)
             if end.row is None:
                 if pending is not None and self._is_followed(row, end, pending.data):
@@ -134,6 +144,25 @@ class _Search:
                 yield Link(row.action, end.row.action, "run", row.key, end.row.key)
             elif end.row.action != row.action:
                 yield Link(row.action, end.row.action, "end", row.key, end.row.key)
+
+    def _past_undos(self, end: TimerEnd) -> TimerEnd:
+        """Follow a timer that was cancelled, but has returned because that was undone."""
+        while end.row is not None and not end.is_run and (undo := self._undone.get(end.row.action)):
+            wanted = self._identity(end.row.oid)
+            created = (row for row in self._lineage.rows_of([undo]) if row.is_creation and row.kind == TIMER)
+            if (
+                restored := next((row for row in created if self._identity(row.oid) == wanted), None)
+            ) is None:
+                break
+            (later,) = self._lineage.timer_ends([restored])
+            end = later._replace(idle_runs=end.idle_runs + later.idle_runs)
+        return end
+
+    def _identity(self, timer: int) -> tuple[int, str]:
+        """Return the object and the name of a stored timer, which stay the same when it is restored."""
+        fields = fields_of(self._history.last_state(timer)) or {}
+        entity = self._history.entity(target := fields.get("target", 0))
+        return target if entity is None else entity.oid, fields.get("name", "")
 
     def _is_followed(self, row: Row, end: TimerEnd, timer: bytes | None) -> bool:
         if timer is None:  # a patch has replaced it, and any other state names the same object
@@ -149,10 +178,15 @@ class _Search:
         return self._history.declarations.undo_policy(kind) == "skip"
 
     def _note_pending(self, row: Row, end: TimerEnd, *, is_set_again: bool) -> None:
-        """Note a timer that repeats, by `every_s` or because the run of a timer on its object set it."""
+        """Note a timer that repeats: by `every_s`, or as a consequence set it on its object or offspring."""
         history, found = self._history, self._found
         timer = fields_of(history.stored_image(end.oid)) or {}
-        if not (end.idle_runs or timer.get("every_s") or is_set_again):
+        entity = history.entity(timer.get("target", 0))
+        creator = found.created.get(entity.oid) if entity else None
+        spreads = (
+            creator is not None and creator not in self._given and history.declarations.has_undo_transactions
+        )
+        if not (end.idle_runs or timer.get("every_s") or is_set_again or spreads):
             return
         if self._for_undo and not history.declarations.has_undo_transactions:
             # A run between the plan and its execution would fail the whole undo.

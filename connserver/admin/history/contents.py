@@ -8,14 +8,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from connserver.admin.history.change import Change, fields_of
 from connserver.admin.history.differences import format_value
 from connserver.admin.history.plan import ObjectUndo
 from connserver.world.entity import SERVER_FIELDS
+from connserver.world.floors import SPAWN_ELEVATION
 from partition.objects.masking import MASK, Masking
 from partition.undo.reversal import Fields
+
+EARLIEST_TIMESTAMP: Final = 1e9
+"""A larger float is a time, such as `ctx.now`, and no amount."""
 
 
 def describe_entity(undo: ObjectUndo, exchanges: list[Change], masking: Masking) -> list[str]:
@@ -27,6 +31,8 @@ def describe_entity(undo: ObjectUndo, exchanges: list[Change], masking: Masking)
         return {name: value for name, value in visible.items() if name not in SERVER_FIELDS and value != MASK}
 
     where = f"({state['spawn_x']:g}, {state['spawn_y']:g})"
+    if (elevation := state.get(SPAWN_ELEVATION)) is not None:
+        where += f" at elevation {elevation:g}"
     held = ", ".join(f"{name} {format_value(value)}" for name, value in game_fields(state).items())
     if undo.before is not None and undo.after is not None:
         remarks = [f"spawned at {where}"]
@@ -34,17 +40,20 @@ def describe_entity(undo: ObjectUndo, exchanges: list[Change], masking: Masking)
         verb = "returns to" if undo.before is None else "was spawned at"
         remarks = [f"{verb} {where}" + (f" with {held}" if held and undo.before is None else "")]
         remarks += [f"is removed with {held}"] if held and undo.after is None else []
-    taken: dict[str, float] = defaultdict(float)
-    for change in exchanges:
+    taken: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))  # by label and user
+    for change in reversed(exchanges):
         is_update = change.before is not None and change.after is not None
+        user = "an undo" if change.called == "undo" else change.user or "the server"
         for sign, image in ((1, change.before), (-1, change.after)):
             for label, amount in _amounts(game_fields(fields_of(image)), with_strings=is_update):
-                taken[label] += sign * amount
-    who = ", ".join(dict.fromkeys(change.user or "the server" for change in reversed(exchanges)))
+                taken[label][user] += sign * amount
     for sign, words in ((1, "DUPLICATES {}, taken by {}"), (-1, "DESTROYS {}, put in by {}")):
-        if items := [f"{sign * amount:g} {label}" for label, amount in taken.items() if sign * amount > 0]:
-            remarks.append(words.format(", ".join(items), who))
-    for change in exchanges:
+        totals = {label: total for label in taken if (total := sign * sum(taken[label].values())) > 0}
+        users = {user: None for label in totals for user, each in taken[label].items() if sign * each > 0}
+        if totals:
+            items = ", ".join(f"{total:g} {label}" for label, total in totals.items())
+            remarks.append(words.format(items, ", ".join(users)))
+    for change in (each for each in exchanges if each.called != "undo"):
         if undo.before is None and change.after is None:
             remarks.append(f"{change.user or 'the server'} keeps what its removal gave")
         elif undo.after is None and change.before is None:
@@ -56,7 +65,7 @@ def _amounts(fields: Fields, *, with_strings: bool, prefix: str = "") -> Iterato
     for name, value in fields.items():
         if isinstance(value, dict):
             yield from _amounts(value, with_strings=with_strings, prefix=f"{prefix}{name}.")
-        elif type(value) in (int, float):
+        elif type(value) is int or (type(value) is float and value < EARLIEST_TIMESTAMP):
             yield f"{prefix}{name}", value
         elif isinstance(value, list):
             yield from ((f"× {format_value(item)} in {prefix}{name}", 1) for item in value)

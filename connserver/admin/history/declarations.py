@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from connserver.admin.part_kinds import PURCHASE_FIELDS
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
+from connserver.world.places import split_place
 from partition.objects.kinds import USER
 from partition.objects.masking import Masking
 
@@ -21,7 +22,7 @@ class Declarations:
 
     `kinds` has the `schema`, `defaults` and `undo` policy of each kind. `payment_handlers` names the methods
     and HTTP routes that begin a payment. `outdated_groups` run a release that reports only schemas and
-    defaults. For `follows_entities` and `has_undo_transactions`, see `KindDetails`.
+    defaults. For the other fields, see `KindDetails`.
     """
 
     kinds: dict[str, DeclaredKind] = field(default_factory=dict)
@@ -31,6 +32,8 @@ class Declarations:
     outdated_groups: list[int] = field(default_factory=list)
     follows_entities: bool = True
     has_undo_transactions: bool = True
+    instance_kinds: set[str] = field(default_factory=set)
+    maps_with_floors: dict[str, list[str]] = field(default_factory=dict)
 
     @classmethod
     def read(cls, admin: Admin) -> Declarations:
@@ -45,6 +48,8 @@ class Declarations:
                 continue
             merged.follows_entities &= details.follows_entities
             merged.has_undo_transactions &= details.has_undo_transactions
+            merged.instance_kinds.update(details.instance_kinds)
+            merged.maps_with_floors |= details.maps_with_floors
             merged.user_kinds.add(details.user)
             merged.payment_handlers.update(details.payments)
             merged.masking.declared.update(details.declared)
@@ -55,6 +60,10 @@ class Declarations:
     def undo_policy(self, kind: str) -> str:
         """Return the `undo` option of a kind."""
         return self.kinds[kind].undo if kind in self.kinds else "reverse"
+
+    def has_floors(self, chunk_kind: str, place: str) -> bool:
+        """Whether the map of a chunk has floors above each other."""
+        return split_place(place)[0] in self.maps_with_floors.get(chunk_kind, ())
 
     def is_purchase(self, kind: str, method: str) -> bool:
         """Whether a change belongs to a `Purchases` with stores: one of its records, or by `on_unlock`."""

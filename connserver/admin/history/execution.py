@@ -49,6 +49,14 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
+    # Counters merge with any later change, so no object would notice that they are reversed a second time.
+    if any(
+        UUID(bytes=each.action) not in plan.known_undos and each.state != "refused"
+        for each in list_undos(admin)
+    ):
+        raise ClusterError(
+            "nothing was undone, because another undo has run in the meantime; run the command again"
+        )
     with open_history(admin) as history:
         _check_still_valid(history, plan)
         is_transaction = history.declarations.has_undo_transactions
@@ -88,6 +96,11 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     return undo
 
 
+def list_undos(admin: Admin) -> list[UndoState]:
+    """Return the undos that the history still covers."""
+    return [undo for group in admin.groups for undo in admin.rows(ListUndos(group=group))]
+
+
 def check_size(plan: Plan) -> None:
     """Raise ClusterError if a plan is too large to be executed."""
     _checked_reversals([replace(reversal_of(each), common=None) for each in plan.objects])
@@ -104,11 +117,12 @@ def _checked_reversals(steps: list[Reversal]) -> list[ObjectReversal]:
 
 
 def _recheck(admin: Admin, plan: Plan) -> list[str]:
-    if plan.recheck is None:
-        return []
     try:
+        remaining = plan.follow_up(admin) if plan.follow_up else []
+        if plan.recheck is None:
+            return remaining
         with open_history(admin, consistent=True) as history:
-            return plan.recheck(admin, history)
+            return remaining + plan.recheck(admin, history)
     except (ClusterError, StorageError) as error:
         return [f"More may have happened since the plan was made ({error}); run the command again."]
 

@@ -16,6 +16,7 @@ from connserver.admin.history.change import CLEANUP_HANDLERS, Change, fields_of
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, ObjectId, from_bigint, local_of, to_bigint
 from connserver.storage.connection import BoundedConnection
+from connserver.world.stored_chunk import chunk_kind
 from partition.archive.redaction import REDACTED
 from partition.features.worlds.records import HANDOVER
 from partition.objects.kinds import NAME, TIMER
@@ -167,6 +168,11 @@ class Lineage:
         """Return the kind of an object, even if it has been deleted."""
         known = self._reader.stored_image(oid) or self._edge(oid, "DESC")
         return "" if known is None else known.kind
+
+    def chunks_of(self, entity: int) -> set[int]:
+        """Return the chunks that were changed together with an entity's spawn, if the history has that."""
+        rows = self.rows_of([spawn.action]) if (spawn := self._spawn_of(entity)) else []
+        return {row.oid for row in rows if self.kind_of(row).endswith(chunk_kind(""))}
 
     def is_shared(self, oid: int) -> bool:
         """Whether an object is like a guild or a world's state, whose repeating timers are nobody's."""

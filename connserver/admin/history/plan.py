@@ -23,7 +23,7 @@ from connserver.admin.history.ordering import newest_first
 from connserver.admin.history.payments import Payments
 from connserver.admin.history.tiles import TileHistory, TilesChanged, is_bookkeeping, split_tiles
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.records import replace as replace_image
 from partition.archive.redaction import MARK, REDACTED
 from partition.objects.kinds import NAME, TIMER
@@ -112,8 +112,10 @@ class Plan:
     Two lists only inform the operator. `others` holds later changes of the same objects by other actions: the
     last one for each object, user and handler. `notes` holds warnings.
 
-    `remaining` describes what else is known to stay. After the execution, `recheck` returns more of it.
+    `remaining` describes what else is known to stay. After the execution, `follow_up` does what cannot be
+    planned, and both it and `recheck` return more of what stays.
     `area` names the area that is restored. `undone` then lists only the parts of actions that lie in it.
+    `known_undos` are those that had begun when it was made.
     """
 
     masking: Masking
@@ -125,8 +127,10 @@ class Plan:
     others: list[Change] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     remaining: list[str] = field(default_factory=list)
+    follow_up: Callable[[Admin], list[str]] | None = None
     recheck: Callable[[Admin, HistoryReader], list[str]] | None = None
     area: str = ""
+    known_undos: frozenset[UUID] = frozenset()
 
     @property
     def is_complete(self) -> bool:
@@ -142,8 +146,12 @@ def plan_undo(
     payments: Payments,
     unfinished: Collection[UUID] = (),
     ignored: Collection[UUID] = (),
+    restores: Collection[UUID] = (),
 ) -> Plan:
-    """Plan to reverse `changes`, which must be grouped by action. `ignored`: undos, and undone actions."""
+    """Plan to reverse `changes`, which must be grouped by action.
+
+    `ignored` are the undos and the undone actions, and `restores` the restores of areas that are in effect.
+    """
     relevant = (
         _with_defaults(row, declarations)
         for row in changes
@@ -152,7 +160,7 @@ def plan_undo(
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
     actions = [rows for rows in actions if not only_creates_avatar([row.recorded or row for row in rows])]
     add_timer_targets(actions, past)
-    return _Planner(past, declarations, options, payments, unfinished, ignored).plan(actions)
+    return _Planner(past, declarations, options, payments, unfinished, ignored, restores).plan(actions)
 
 
 def only_creates_avatar(rows: list[Change]) -> bool:
@@ -185,6 +193,11 @@ def volatile_paths(undo: ObjectUndo, changes: Iterable[Change]) -> tuple[Path, .
             differences = other_differences(before, after, undo.rules)
             paths |= {each.path: None for each in differences if isinstance(each.new, str | int | float)}
     return tuple(paths)
+
+
+def _changed_fields(row: Change) -> set[str]:
+    before, after = fields_of(row.before) or {}, fields_of(row.after) or {}
+    return {name for name in before.keys() & after.keys() if before[name] != after[name]}
 
 
 def _target_of(row: Change) -> int:
@@ -251,6 +264,7 @@ class _Planner:
         payments: Payments,
         unfinished: Collection[UUID],
         ignored: Collection[UUID],
+        restores: Collection[UUID],
     ) -> None:
         self._past = past
         self._declarations = declarations
@@ -258,6 +272,8 @@ class _Planner:
         self._payments = payments
         self._unfinished = unfinished
         self._ignored = ignored
+        self._restores = restores
+        self._restored: dict[int, list[Change]] = {}
         self._tiles: dict[int, TileHistory] = {}
         self._plan = Plan(declarations.masking, payments.actions)
         self._objects: dict[int, _Tracked] = {}
@@ -378,11 +394,17 @@ class _Planner:
             raise Conflict("was stored by another version of its plugin")
         before, after = self._fields(row.before), self._fields(row.after)
         if is_chunk(row.kind, after or before):
-            self._check_tiles(row, tracked.state)
+            self._tile_history(row).check_unchanged_since(row, tracked.state)
             tracked.state = reversed_tiles(tracked.state, after, before)
             return
         if is_entity_state(after or before):
             self._check_entity(before, after)
+            if after is None:
+                self._check_room(row)
+            elif self._restores and not is_avatar_state(after):
+                self._check_not_restored(row)
+        elif row.kind in self._declarations.instance_kinds:
+            self._check_owner(before, after)
         rules = self._rules(row.kind, has_timer=row.oid in timers.values())
         later_timers = self._timers_set_after(row, tracked.timers - timers.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
@@ -400,15 +422,41 @@ class _Planner:
         except Conflict as conflict:
             raise Conflict(f"{conflict}, apart from what was paid for later", conflict.counters) from None
 
-    def _check_tiles(self, row: Change, present: Fields | None) -> None:
+    def _tile_history(self, row: Change) -> TileHistory:
         if row.oid not in self._tiles:
             self._tiles[row.oid] = TileHistory(
                 self._past,
                 row.oid,
+                self._declarations.has_floors(row.kind, (fields_of(row.after or row.before) or {})["place"]),
                 is_undone=lambda action: action in self._undone or action in self._ignored,
                 exists=lambda entity: self._track(entity).state is not None,
             )
-        self._tiles[row.oid].check_unchanged_since(row, present)
+        return self._tiles[row.oid]
+
+    def _check_room(self, removal: Change) -> None:
+        """Check the tiles of an entity whose zone has freed them, in an action apart from its removal."""
+        for report in self._past.reports_of(removal):
+            try:
+                self._tile_history(report).check_room(report, self._track(report.oid).state, removal.oid)
+            except Conflict as conflict:
+                raise Conflict(f"cannot return, because its chunk {conflict}") from None
+
+    def _check_not_restored(self, row: Change) -> None:
+        """A counter that the restore of an area has refilled would be refunded a second time."""
+        if row.oid not in self._restored:
+            self._restored[row.oid] = [
+                each for each in self._past.changes(row.oid) if each.action in self._restores
+            ]
+        for later in self._restored[row.oid]:
+            if later.position > row.position and _changed_fields(later) & _changed_fields(row):
+                raise Conflict(
+                    f"was restored with its area; `cs-cluster undo --action {later.action}` reverts that"
+                )
+
+    def _check_owner(self, before: Fields | None, after: Fields | None) -> None:
+        owner = (before or {}).get("owner")
+        if owner and owner != (after or {}).get("owner") and self._past.image(parse_oid(owner)) is None:
+            raise Conflict("would return to a deleted user, and be deleted too")
 
     def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
         if not self._declarations.follows_entities:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from typing import Final
 from uuid import UUID
 
@@ -20,6 +20,7 @@ from connserver.admin.history.consequences import find_consequences
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import EntityHistory, is_entity_state
 from connserver.admin.history.lineage import Lineage
+from connserver.admin.history.tiles import REPORTED, blocked_only_in
 from connserver.admin.polling import Clock, attempts
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
@@ -99,6 +100,8 @@ WHERE run.action = ANY(%s) AND run.kind = '{TIMER}' AND run.depth = 0 AND run.us
     AND run.called <> 'ctx.timer' AND (setter.op, setter.number) < (run.op, run.number)
 """
 """A timer is deleted in the first transaction of the action that it starts."""
+REPORT_SKEW: Final = timedelta(seconds=5)
+"""An entity and its chunk can be in groups whose clocks differ."""
 READ_CHANGED: Final = f"""
 SELECT oid FROM history WHERE oid BETWEEN %(first)s AND %(last)s AND at > %(since)s AND round <= %(round)s
 GROUP BY oid
@@ -299,6 +302,20 @@ class HistoryReader:
     def author_of(self, change: Change) -> str:
         """Return the user to whom a change belongs, or "" for the server."""
         return self.lineage.attributed([change])[0].user
+
+    def reports_of(self, removal: Change) -> list[Change]:
+        """Return the changes of chunks in which a zone has freed the tiles of a removed entity."""
+        reports = []
+        for chunk in self.lineage.chunks_of(removal.oid):
+            later = takewhile(lambda change: change.at >= removal.at - REPORT_SKEW, self.changes(chunk))
+            unlistings = [
+                change
+                for change in later
+                if change.called == REPORTED
+                and removal.oid in dict(blocked_only_in(fields_of(change.before), fields_of(change.after)))
+            ]
+            reports += unlistings[-1:]
+        return reports
 
     def changed_in(self, partition: int, since: datetime) -> list[int]:
         """Return a partition's stored ids that have changed, except those that have only come and gone."""

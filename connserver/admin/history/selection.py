@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -12,18 +11,21 @@ from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.history.change import Change
 from connserver.admin.history.consequences import Consequences, find_consequences
+from connserver.admin.history.execution import list_undos
 from connserver.admin.history.payments import find_payments
 from connserver.admin.history.plan import Options, Plan, plan_undo
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.history.ties import Ties
+from connserver.admin.history.tiles import REPORTED
 from connserver.admin.history.unfinished import unfinished_actions
 from connserver.admin.times import action_start, format_time
 from connserver.admin.users import find_user, login_name_of
-from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, ListUndos, UndoState
+from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, UndoState
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.util.quantities import counted
 from partition.objects.kinds import TIMER
+from partition.undo.steps import undone_actions
 
 MAX_LISTED_OTHERS: Final = 20
 
@@ -74,23 +76,27 @@ class Selection:
     """What all kinds of plan need from the running cluster.
 
     `undone` maps actions to the undos that reversed them. `ignored` holds those actions, and all undos.
+    `restores` are the restores of areas that are in effect.
     """
 
     def __init__(self, admin: Admin, history: HistoryReader, options: Options) -> None:
         _check_request(history, options)
         self._history = history
         self._options = options
-        undos = [undo for group in admin.groups for undo in admin.rows(ListUndos(group=group))]
+        undos = list_undos(admin)
         self._parked_calls = [parse_oid(call.call) for call in list_parked_calls(admin).calls]
         self.undone = _undone_actions(undos)
-        self.ignored = self.undone.keys() | {UUID(bytes=undo.action) for undo in undos}
+        self.undos = frozenset(UUID(bytes=undo.action) for undo in undos)
+        self.ignored = self.undone.keys() | self.undos
+        restores = {UUID(bytes=undo.action) for undo in undos if undo.state == "done" and not undo.actions}
+        self.restores = restores - self.undone.keys()
 
     def plan(self, actions: list[UUID], chosen: set[UUID], *, of_server: bool = False) -> Plan:
         """Plan to reverse the `chosen` among these actions, and whatever any of them has led to."""
         history, ignored, others = self._history, self.ignored - chosen, list[Change]()
         limit = MAX_UNDO_ACTIONS - len(chosen)
         found = find_consequences(
-            history, actions, limit, ignored=ignored, of_server=of_server, for_undo=True
+            history, actions, limit, ignored=ignored, undone=self.undone, of_server=of_server, for_undo=True
         )
         selected = chosen | (found.roots.keys() - ignored)
         changes = history.lineage.attributed(history.changes_by(selected, others))
@@ -99,7 +105,14 @@ class Selection:
         ties = Ties(history, changes, chosen, found, self._options)
         plan = ties.plan(
             lambda rows, options: plan_undo(
-                rows, history, history.declarations, options, payments, unfinished, self.ignored
+                rows,
+                history,
+                history.declarations,
+                options,
+                payments,
+                unfinished,
+                self.ignored,
+                self.restores,
             )
         )
         if not history.declarations.has_undo_transactions:
@@ -108,13 +121,18 @@ class Selection:
             plan.objects = ties.with_volatile(plan)
             removed = {each.image.oid for each in plan.objects if each.after is None}
             plan.recheck = lambda _, later: _late_consequences(later, live, found, removed)
+        plan.known_undos = self.undos
         plan.others = self._latest(others, self.ignored | selected)
         return plan
 
     def _latest(self, others: list[Change], unlisted: set[UUID]) -> list[Change]:
         """Return the last change that each other user and handler has made to each object."""
         history = self._history
-        others = [each for each in others if each.action not in unlisted and history.image(each.oid)]
+        others = [
+            each
+            for each in others
+            if each.action not in unlisted and each.called != REPORTED and history.image(each.oid)
+        ]
         latest = {
             (change.oid, change.user, change.called): change
             for change in sorted(history.lineage.attributed(others), key=lambda change: change.at)
@@ -142,7 +160,7 @@ def _late_consequences(
         return []
     return [
         f"Timers or entities went on after the plan was made, with {counted(len(late), 'more action')}; run "
-        "the command again."
+        "the command again. If they spread faster than that, restore the area."
     ]
 
 
@@ -157,13 +175,8 @@ def _check_request(history: HistoryReader, options: Options) -> None:
             raise ClusterError(f"--except: the history has no action {action}; copy the id from the plan")
 
 
-def _undone_actions(undos: Iterable[UndoState]) -> dict[UUID, UUID]:
-    """Map the actions that are undone at present to their undos. An undo that was undone does not count."""
-    undone: dict[UUID, UUID] = {}
-    for undo in sorted(undos, key=lambda undo: undo.action, reverse=True):
-        undo_id = UUID(bytes=undo.action)
-        if undo.state == "running":
-            raise ClusterError(f"the undo {undo_id} is not finished yet; try again")
-        if undo.state == "done" and undo_id not in undone:
-            undone |= {UUID(bytes=action): undo_id for action in undo.actions}
-    return undone
+def _undone_actions(undos: list[UndoState]) -> dict[UUID, UUID]:
+    if running := next((undo for undo in undos if undo.state == "running"), None):
+        raise ClusterError(f"the undo {UUID(bytes=running.action)} is not finished yet; try again")
+    undone = undone_actions({undo.action: undo.actions for undo in undos if undo.state == "done"})
+    return {UUID(bytes=action): UUID(bytes=undo) for action, undo in undone.items()}

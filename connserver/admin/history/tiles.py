@@ -44,16 +44,22 @@ class TileHistory:
     """
 
     def __init__(
-        self, past: Past, oid: int, is_undone: Callable[[UUID], bool], exists: Callable[[int], bool]
+        self,
+        past: Past,
+        oid: int,
+        has_floors: bool,
+        is_undone: Callable[[UUID], bool],
+        exists: Callable[[int], bool],
     ) -> None:
         self._past = past
+        self._has_floors = has_floors
         self._is_undone = is_undone
         self._exists = exists
         self._unread = past.changes(oid)
         self._next = next(self._unread, None)
         self._by_tile: dict[int, dict[str, list[Change]]] = {}
         self._built: dict[int, list[tuple[Change, int]]] = {}
-        """By index, the spawns of blocking entities, each with its entity."""
+        """By `spot_of`, the spawns of blocking entities, each with its entity."""
         self._deletions: list[Change] = []
 
     def check_unchanged_since(self, row: Change, present: Fields | None) -> None:
@@ -63,29 +69,39 @@ class TileHistory:
             raise Conflict("was reset since")
         before, after = fields_of(row.before), fields_of(row.after)
         chunk, different = after or before or {}, changed_tiles(after, present)
-
-        def obstacle(index: int, layers: Iterable[str]) -> str:
-            for layer in layers:
-                if kept := self._first_kept(self._by_tile.get(index, {}).get(layer, []), row):
-                    return self._describe(describe_tile(chunk, (layer, index)), kept)
-            for spawn, entity in reversed(self._built.get(index, ())):
-                if spawn.position > row.position and spawn.action != row.action and self._exists(entity):
-                    return self._describe(describe_tile(chunk, ("the entity at", index)), spawn)
-            return ""
-
-        for _, index in blocked_only_in(before, after):
-            if reason := obstacle(index, [layer for layer, other in different if other == index]):
-                raise Conflict(reason)
+        self.check_room(row, present)
         reasons = {}
         for tile, (_, new) in changed_tiles(before, after).items():
             # Whatever has come and gone on a tile that is still bare is no reason to leave it so.
             is_bare = not new and tile not in different
-            if reason := obstacle(tile[1], () if is_bare else tile[:1]):
+            if reason := self._obstacle(row, spot_of(tile, self._has_floors), () if is_bare else tile[:1]):
                 reasons[tile] = reason
             elif tile in different and present is not None and after is not None:
                 reasons[tile] = f"has a different tile at {describe_tile(chunk, tile)} now"
         if reasons:
             raise TilesChanged(next(iter(reasons.values())), reasons)
+
+    def check_room(self, row: Change, present: Fields | None, entity: int = 0) -> None:
+        """Raise Conflict if something is built where the row has freed the tiles of `entity`, or of any."""
+        self._read_back_to(row)
+        before, after = fields_of(row.before), fields_of(row.after)
+        freed = [spot for oid, spot in blocked_only_in(before, after) if entity in (0, oid)]
+        different = changed_tiles(after, present) if freed else {}
+        for spot in freed:
+            layers = [tile[0] for tile in different if spot_of(tile, self._has_floors) == spot]
+            if reason := self._obstacle(row, spot, layers):
+                raise Conflict(reason)
+
+    def _obstacle(self, row: Change, spot: int, layers: Iterable[str]) -> str:
+        """Describe a later change of a tile in one of these layers, or a later entity on it. Otherwise ""."""
+        chunk, index = fields_of(row.after or row.before) or {}, spot % CHUNK_AREA
+        for layer in layers:
+            if kept := self._first_kept(self._by_tile.get(index, {}).get(layer, []), row):
+                return self._describe(describe_tile(chunk, (layer, index)), kept)
+        for spawn, entity in reversed(self._built.get(spot, ())):
+            if spawn.position > row.position and spawn.action != row.action and self._exists(entity):
+                return self._describe(describe_tile(chunk, ("the entity at", index)), spawn)
+        return ""
 
     def _read_back_to(self, row: Change) -> None:
         while (change := self._next) is not None and change.position > row.position:
@@ -96,8 +112,8 @@ class TileHistory:
                 for layer, index in changed_tiles(before, after):
                     self._by_tile.setdefault(index, {}).setdefault(layer, []).append(change)
                 # The server reports each door that closes, but a spawn is part of its handler's action.
-                for entity, index in blocked_only_in(after, before) if change.called != REPORTED else ():
-                    self._built.setdefault(index, []).append((change, entity))
+                for entity, spot in blocked_only_in(after, before) if change.called != REPORTED else ():
+                    self._built.setdefault(spot, []).append((change, entity))
             self._next = next(self._unread, None)
 
     def _first_kept(self, changes: list[Change], row: Change) -> Change | None:
@@ -142,13 +158,17 @@ def _blockers(chunk: Fields | None) -> bytes:
 
 
 def blocked_only_in(chunk: Fields | None, other: Fields | None) -> list[tuple[int, int]]:
-    """Return each blocking entity that one state of a chunk has and another lacks, with each of its tiles."""
+    """Return each blocking entity that one state of a chunk has and another lacks, with each `spot_of`."""
     if _blockers(chunk) == _blockers(other):
         return []
     ours, theirs = read_blockers(_blockers(chunk)), read_blockers(_blockers(other))
-    return [
-        (oid, index % CHUNK_AREA) for oid in sorted(ours.keys() - theirs.keys()) for index in ours[oid][1]
-    ]
+    return [(oid, spot) for oid in sorted(ours.keys() - theirs.keys()) for spot in ours[oid][1]]
+
+
+def spot_of(tile: Tile, has_floors: bool) -> int:
+    """Return the index under which a chunk lists the entities on a tile. It includes the layer's floor."""
+    number = tile[0].partition(" ")[2] if has_floors else ""
+    return tile[1] + (int(number) - 1) * CHUNK_AREA if number.isdecimal() else tile[1]
 
 
 def describe_tiles(

@@ -42,6 +42,7 @@ class EntitySnapshot:
     y: float
     moving: bool
     direction: float
+    elevation: float | None = None
 
 
 class SyncWorld:
@@ -126,4 +127,6 @@ class SyncWorld:
 
 def _snapshot(entity: Entity[Any]) -> EntitySnapshot:
     fields = deepcopy(entity.fields)
-    return EntitySnapshot(entity.id, entity.kind, fields, entity.x, entity.y, entity.moving, entity.direction)
+    return EntitySnapshot(
+        entity.id, entity.kind, fields, entity.x, entity.y, entity.moving, entity.direction, entity.elevation
+    )

@@ -180,6 +180,10 @@ class KindDetails(AdminRecord):
     """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
     has_undo_transactions: bool = fallback(False)
     """Whether the cluster is at `FeatureLevel.RETRIES`, which `BeginUndo` and `Caller.source` need."""
+    instance_kinds: list[str] = fallback([])
+    """The kinds of the class `Instance`."""
+    maps_with_floors: dict[str, list[str]] = fallback({})
+    """Their stored names, by the kind of their chunks."""
     renamed: dict[str, str] = fallback({})
     """The stored name of each kind that was renamed."""
 

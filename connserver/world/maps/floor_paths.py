@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from math import ceil, dist, floor
+from math import ceil, dist, floor, inf
 from typing import Final, TypeAlias
 
 import numpy as np
+from numpy.typing import NDArray
 from tcod.path import CustomGraph, Pathfinder
 
 from connserver.world.maps.detours import find_detour
-from connserver.world.maps.floors import NONE, STEPS, Floors
+from connserver.world.maps.floors import MIN_HEADROOM, NONE, STEPS, Floors
 from connserver.world.maps.grid import POCKET_TILES, WALL_DISTANCE, Tile, clamp_into
 from connserver.world.maps.pathfinding import (
     MAX_DETOUR_TILES,
@@ -22,7 +23,13 @@ from connserver.world.maps.pathfinding import (
 
 Waypoint: TypeAlias = tuple[float, float, int]
 """A point and its node."""
+Band: TypeAlias = tuple[float, float]
+"""The lowest and highest level to search."""
 
+MAX_SEARCHED_FLOORS: Final = 3
+"""A search covers at most as many nodes as this many whole floors have within its reach."""
+
+_ALL_LEVELS: Final[Band] = 1, inf
 _FIRST_RADIUS: Final = 8
 
 
@@ -39,14 +46,37 @@ def find_path(
         return [*start[:2], *goal[:2]]
     if obstacle and (detour := _find_detour(floors, start, goal, obstacle, max_distance)):
         return detour
-    ends = (floor(start[0]), floor(start[1])), (floor(goal[0]), floor(goal[1]))
-    for window in search_windows(*ends, ceil(max_distance)):
+    for window, band in _limits(floors, start, goal, ceil(max_distance)):
         if load is not None:
             load(*window)
-        if centers := _search(floors, start[2], goal[2], window):
+        if centers := _search(floors, start[2], goal[2], window, band):
             points = pull_tight([start, *centers, goal], is_blocked)
             return [coordinate for point in points for coordinate in point[:2]]
     return None
+
+
+def _limits(floors: Floors, start: Waypoint, goal: Waypoint, radius: int) -> Iterator[tuple[Window, Band]]:
+    """Like `search_windows`. Among many floors, the second is reduced, or a click could stall a worker."""
+    ends = (floor(start[0]), floor(start[1])), (floor(goal[0]), floor(goal[1]))
+    (near, far), band = search_windows(*ends, radius), _ALL_LEVELS
+    yield near, band
+    allowed = MAX_SEARCHED_FLOORS * (2 * radius + 1) ** 2
+    while far != near:
+        if np.count_nonzero(_nodes_within(floors, far, band)) <= allowed:
+            yield far, band
+            return
+        if band is _ALL_LEVELS:
+            lower, upper = sorted((floors.level[start[2]], floors.level[goal[2]]))
+            band = max(lower - 2 * MIN_HEADROOM, 1), upper + 2 * MIN_HEADROOM
+        else:
+            radius = radius * 4 // 5
+            left, top, right, bottom = search_windows(*ends, radius)[1]
+            far = min(left, near[0]), min(top, near[1]), max(right, near[2]), max(bottom, near[3])
+
+
+def _nodes_within(floors: Floors, window: Window, band: Band) -> NDArray[np.bool_]:
+    levels = floors.levels[:, max(window[1], 0) : window[3] + 1, max(window[0], 0) : window[2] + 1]
+    return (band[0] <= levels) & (levels <= band[1])
 
 
 def _find_detour(
@@ -62,11 +92,11 @@ def _find_detour(
     return route if node == goal[2] else None
 
 
-def _search(floors: Floors, start: int, goal: int, window: Window) -> list[Waypoint]:
+def _search(floors: Floors, start: int, goal: int, window: Window, band: Band) -> list[Waypoint]:
     """Return the centers of the nodes from start to goal, or nothing if the window has no path."""
     left, top = max(window[0], 0), max(window[1], 0)
     rows, columns = slice(top, window[3] + 1), slice(left, window[2] + 1)
-    is_free = ~floors.solid_in(rows, columns)
+    is_free = ~floors.solid_in(rows, columns) & _nodes_within(floors, window, band)
     count = int(np.flatnonzero(is_free.any(axis=(1, 2)))[-1]) + 1
     is_free, links = is_free[:count], floors.links[:, :count, rows, columns]
     climbs = np.where(links, links - np.arange(1, count + 1, dtype=np.int8)[:, None, None], count)

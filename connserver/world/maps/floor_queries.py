@@ -166,12 +166,13 @@ class FloorQueries(_Base):
         if self._built is None:
             return super().entity_at(x, y, kind)
         x, y = x * self.resolution, y * self.resolution
-        return self._built.entity_on(self.floor_of(x, y), x, y, kind)
+        node = self._floors.locate(x, y, self._level)
+        return self._built.entity_on(None if node == NONE else node // self._floors.area, x, y, kind)
 
-    def floor_of(self, column: float, row: float) -> int | None:
-        """Return the number that the view's floor has in a tile, or None if it has no ground there."""
-        node = self._floors.locate(column, row, self._level)
-        return None if node == NONE else node // self._floors.area
+    def floors_under(self, columns: range, rows: range) -> dict[int, int]:
+        """Return the number that the view's floor has in each tile of a footprint, by `Floors.tile_at`."""
+        nodes = self._floors.spread(self._level or 0.0, columns, rows)
+        return {tile: node // self._floors.area for tile, node in nodes.items()}
 
     def _layer_of(self, node: int, number: int) -> int:
         return node // self._floors.area * len(FLOOR_LAYERS) + number

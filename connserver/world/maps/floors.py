@@ -103,8 +103,27 @@ class Floors:
         (row, column), reach = divmod(tile, self.width), EDGE_REACH * self.resolution
         rows, columns = (slice(max(at - reach, 0), at + reach + 1) for at in (row, column))
         around = self.levels[:, rows, columns].astype(np.int32)
-        is_wanted = (around > 0) & (abs(around - level) < abs(around - ground))
-        return NONE if (is_wanted.any(axis=0) & ((around > 0) & ~is_wanted).any(axis=0)).any() else node
+        from_level, from_ground = (np.where(around, abs(around - each), inf) for each in (level, ground))
+        is_other_floor = from_level.argmin(axis=0) != from_ground.argmin(axis=0)  # and not just a slope
+        return NONE if (is_other_floor & (from_level.min(axis=0) < abs(ground - level))).any() else node
+
+    def spread(self, level: float, columns: range, rows: range) -> dict[int, int]:
+        """Map the tiles of a rectangle to their nodes on one floor: those at a level, and their slopes."""
+        tiles = {row * self.width + column for row in rows for column in columns}
+        nearest = ((tile, self.nearest(tile, level)) for tile in sorted(tiles))
+        nodes = {
+            tile: node
+            for tile, node in nearest
+            if node != NONE and abs(self.level[node] - level) <= MIN_HEADROOM / 2
+        }
+        pending = list(nodes.values())
+        for node in pending:
+            for side in range(4):
+                other = self.linked(node, side)
+                if other != NONE and (tile := other % self.area) in tiles and tile not in nodes:
+                    nodes[tile] = other
+                    pending.append(other)
+        return nodes
 
     def is_free(self, node: int) -> bool:
         """Whether a node exists, and nothing solid has been built on it."""

@@ -277,7 +277,8 @@ class TileMap:
 
         The components are integers from -100 to 100, so (100, 36) is at 20°. The route slides along walls,
         also slanted ones, and ends 0.25 tiles before a wall that it meets head-on. It has only its start if
-        no movement is possible. Coordinates are rounded to 1/100.
+        no movement is possible. Coordinates are rounded to 1/100. To follow a slanted wall, `distance` must
+        span a few tiles.
 
         If both components are -1, 0 or 1, only a diagonal slides, and every inner corner stops it.
         """

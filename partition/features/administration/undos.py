@@ -34,7 +34,7 @@ from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import Address, Reversal, Undo, Undone
 from partition.objects.kinds import TIMER
-from partition.undo.steps import Expectation, Step
+from partition.undo.steps import Expectation, Step, undone_actions
 
 TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""
@@ -80,7 +80,7 @@ class Undos:
         """Start an undo. Idempotent."""
         if request.is_transaction and self._outcomes.dispatcher.level < FeatureLevel.RETRIES:
             raise ClientError("refused", "this group has not yet finished its upgrade; try again")
-        is_busy = False
+        is_busy, done = False, dict[bytes, list[bytes]]()
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
                 return
@@ -88,11 +88,14 @@ class Undos:
                 self._objects.delete(oid, UndoRecord.KIND)
             else:
                 is_busy |= record.state == "running"
+                done |= {record.action: record.actions} if record.state == "done" else {}
         reversals = convert(request.reversals, list[Reversal], from_attributes=True)
         partition = self._first_partition if request.is_transaction else partition_of(reversals[0].oid)
         record_oid = self._objects.allocate(partition)
         self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
-        if not request.is_transaction:
+        if not undone_actions(done).keys().isdisjoint(request.actions):
+            self._on_undone(Undone(record_oid, True, "another undo has reversed the same actions"))
+        elif not request.is_transaction:
             undo = Undo(request.action, record_oid, reversals, operator=request.operator)
             self._router.send(record_oid, undo)
         elif is_busy:

@@ -27,7 +27,10 @@ MAX_PAIRS: Final = 4_000_000
 MAX_TRIANGLE_PAIRS: Final = 1_000_000
 BATCH_ROWS: Final = 4096
 """So many fit in the CPU's cache."""
-_TOO_DENSE: Final = "it has too many triangles per tile; use a baked navigation mesh, and with less detail"
+_TOO_DENSE: Final = (
+    "it has too many triangles per tile, on all floors together; use a baked navigation mesh with less "
+    "detail, or lower `resolution`"
+)
 
 _CENTER_X: Final = 0.5001
 _CENTER_Y: Final = 0.50003

@@ -44,12 +44,15 @@ def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     declared, (x, y) = entity.DECLARATION, read_route(entity.route).destination
     tiles, (width, height) = declared.world.map_of(entity.place), declared.size or ONE_SQUARE
     n, name = tiles.resolution, declared.listed_as(entity._cs_is_blocking())
-    floors = floors_of(tiles.floor_at(read_route(entity.route).destination))
+    rows = range(int(y) * n, min(int(y) + height, tiles.height) * n)
+    columns = range(int(x) * n, min(int(x) + width, tiles.width) * n)
+    view = floors_of(tiles.floor_at(read_route(entity.route).destination))
+    floors = None if view is None else view.floors_under(columns, rows)
     by_chunk: dict[ChunkKey, Blocker] = {}
-    for row in range(int(y) * n, min(int(y) + height, tiles.height) * n):
-        for column in range(int(x) * n, min(int(x) + width, tiles.width) * n):
+    for row in rows:
+        for column in columns:
             key, index = locate(column, row)
-            if (floor := 0 if floors is None else floors.floor_of(column, row)) is not None:
+            if (floor := 0 if floors is None else floors.get(row * tiles.width * n + column)) is not None:
                 by_chunk.setdefault(key, (name, []))[1].append(floor * CHUNK_AREA + index)
     return by_chunk
 

@@ -29,6 +29,11 @@ def test_times_are_parsed(text: str, expected: datetime) -> None:
     assert parse_time(text, NOW) == expected
 
 
+def test_an_age_without_its_unit_is_not_taken_for_an_hour() -> None:
+    with pytest.raises(ValueError, match="a bare number"):
+        parse_time("10", NOW)
+
+
 def test_changes_are_described() -> None:
     differences = partial(descriptions.differences, kind="player", masking=Masking())
     before = {"gold": 5, "bag": ["a", "b", "a"], "bank": {"x": 1, "y": 2}, "zone": "z" * 99}

@@ -12,6 +12,7 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.routes import read_route
 from connserver.testing import TestWorld
 from connserver.world import Avatar, Entity, MapObject, Marker, Projectile, TileMap, World, nearby
+from connserver.world.maps import floor_paths
 from partition.features.worlds.terrain.trails import before_tiles
 from partition.messages.world_operations import Stretch
 from tests.support.meshes import BRIDGE, HOUSE, load_mesh, quad, turned
@@ -40,6 +41,10 @@ def town(tiles, editable=False):
     @world.entity("door", blocks=editable and "closed")
     class Door(Entity):
         closed: bool = nearby(True)
+
+    @world.entity("table", blocks=editable, size=(4, 1) if editable else None)
+    class Table(Entity):
+        pass
 
     @world.projectile("arrow", speed=20, range=12, radius=1)
     class Arrow(Projectile):
@@ -276,6 +281,30 @@ def test_doors_and_walls_block_one_floor(tmp_path):
         assert [view.map.is_free(*point, y) for point in points] == [not each for each in ids]
 
 
+RAMP_OVER_A_YARD = (
+    *(quad(0, 0, 4, 4), quad(0, 4, 30, 8), quad(8, 0, 30, 4)),
+    *(quad(4, 0, 16, 3, 0, 4), quad(16, 0, 18, 8, 4)),
+)
+
+
+def test_a_ramp_above_other_ground_is_one_floor(tmp_path):
+    game, world, ann = start(tmp_path, RAMP_OVER_A_YARD, editable=True)
+    place(game, ann, 12, 2.7, 1.5)
+    assert game.run(ann, lambda me: [me.tiles.is_free(LEFT + x, 1.5) for x in (9, 14)]) == [True, True]
+    world.spawn("table", at=game.at(10.5, 2.2, 0.5))
+    world.advance(0.3)
+    for x in (10.3, 13.7):
+        assert [ann.map.is_free(LEFT + x, 0.7, y) for y in ((x - 4) / 3, 0)] == [False, True]
+
+
+def test_an_entity_that_overhangs_its_floor_blocks_nothing_below(tmp_path):
+    game, world, ann = start(tmp_path, RAMP_OVER_A_YARD, editable=True, start=(17, 4, 2))
+    world.spawn("table", at=game.at(17, 4, 6))
+    world.advance(0.3)
+    assert ann.map.is_free(LEFT + 17.3, 6.5, 4) is False
+    assert all(ann.map.is_free(LEFT + x + 0.7, 6.5, 0) for x in range(17, 21))
+
+
 def test_late_news_of_a_door_puts_back_only_those_on_its_floor(tmp_path):
     game, world, ann = start(tmp_path, editable=True, start=(14, 3, 9))
     world.spawn("door", at=game.at(9.5, 3, 8.5))
@@ -298,6 +327,7 @@ def test_a_detour_remembers_the_floor_of_its_goal(tmp_path):
     assert where(ann) == (14, 3, 3)
 
 
+@pytest.mark.filterwarnings("error")
 def test_entities_follow_a_map_that_gains_and_loses_its_floors(tmp_path):
     _, world, ann = start(tmp_path, HOUSE[:3], start=(5, 0, 3))
     rat = world.spawn("rat", at=(LEFT + 6, 3))
@@ -308,6 +338,31 @@ def test_entities_follow_a_map_that_gains_and_loses_its_floors(tmp_path):
     world.use([town(level(tmp_path, HOUSE[:3])).plugin])
     world.advance(0.3)
     assert "elevation" not in ann.me and "elevation" not in ann.entities("rat")[0]
+
+
+@either_kind
+def test_a_floor_that_is_raised_keeps_its_players(tmp_path, editable):
+    _, world, ann = start(tmp_path, editable=editable, start=(1, 0, 1))
+    world.place(ann, level(tmp_path).from_scene(5, 3, 3))
+    raised = [[(x, y * 1.2, z) for x, y, z in polygon] for polygon in HOUSE]
+    world.use([town(level(tmp_path, raised), editable).plugin])
+    world.advance(0.3)
+    ann.steer(0, 1)
+    world.advance(0.5)
+    assert where(ann) == (5, 3.6, 5)
+
+
+def test_a_search_among_many_floors_is_bounded(tmp_path, monkeypatch):
+    storeys = [quad(0, 0, 60, 60, 3 * n) for n in range(8)]
+    arrivals = [Marker("arrival", (1, 3 * n, 1)) for n in range(8)]
+    tiles, windows = load_mesh(tmp_path, *storeys, markers=arrivals, resolution=1), []
+    monkeypatch.setattr(floor_paths, "_search", lambda *arguments: windows.append(arguments[-2]))
+    for elevation in (3, 21):
+        assert (
+            tiles.path_between(tiles.from_scene(30, 0, 30), tiles.from_scene(32, elevation, 30), 25) is None
+        )
+    next_floor, top_floor = ((right - left) // 2 for left, _, right, _ in windows[1::2])
+    assert next_floor == 25 and 10 < top_floor <= 25 * (3 / 8) ** 0.5
 
 
 def test_flat_maps_of_the_same_world_have_no_elevations(tmp_path):
