@@ -335,6 +335,7 @@ def test_entities_follow_a_map_that_gains_and_loses_its_floors(tmp_path):
     world.use([town(level(tmp_path)).plugin])
     world.advance(0.3)
     assert where(ann) == (5, 0, 3) and where(world.fields(rat)) == (6, 0, 3)
+    world.spawn("rat", at=(LEFT + 7, 3))  # whose stored elevation must cause no warning
     world.use([town(level(tmp_path, HOUSE[:3])).plugin])
     world.advance(0.3)
     assert "elevation" not in ann.me and "elevation" not in ann.entities("rat")[0]
