@@ -41,12 +41,12 @@ class Fields:
 	func _init(of: Dictionary) -> void:
 		fields = of
 
-## Adds the arguments that are not left out.
-static func _given(all: Dictionary, others: Dictionary) -> Dictionary:
-	for name: String in others:
-		if others[name] != null:
-			all[name] = others[name]
-	return all"""
+	## Adds the arguments that are not left out. It is here so that the other inner classes can call it.
+	static func _given(all: Dictionary, others: Dictionary) -> Dictionary:
+		for name: String in others:
+			if others[name] != null:
+				all[name] = others[name]
+		return all"""
 
 PRIMITIVE_TYPES: Final = {
     "text": "String",
@@ -226,7 +226,7 @@ def _arguments(method: Method) -> tuple[str, str]:
         (optional if argument.is_optional else required).append(f"{json.dumps(argument.name)}: {name}")
     fields = f"{{{', '.join(required)}}}"
     if optional:
-        fields = f"_given({fields}, {{{', '.join(optional)}}})"
+        fields = f"Fields._given({fields}, {{{', '.join(optional)}}})"
     if method.accepts_more:
         more = _name("more", names)
         parameters.append(f"{more} := {{}}")
