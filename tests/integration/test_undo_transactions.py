@@ -244,7 +244,10 @@ def test_a_second_undo_is_refused_while_one_holds_loans(game):
     plan = game.plan()
     with game.world.hold(1):
         game.begin_undo(plan)
-        with pytest.raises(ClusterError, match="nothing was undone, because another undo was running"):
+        with (
+            patch.object(execution, "list_undos", return_value=[]),  # both commands have checked at once
+            pytest.raises(ClusterError, match="nothing was undone, because another undo was running"),
+        ):
             game.undos.execute(plan)
     assert game.gold(game.ann, game.bob) == [10, 10]
 
