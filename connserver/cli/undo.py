@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
 
 import click
@@ -22,6 +22,7 @@ from connserver.cli.user_argument import choose_user, login_option
 from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
+    from connserver.admin.client import Admin
     from connserver.admin.history.plan import KeptAction, Plan
     from connserver.admin.history.records import PlannedChange
 
@@ -180,25 +181,29 @@ def undo_command(
         if plan.objects and not only_print:
             confirm("Restore this?" if area else "Undo this?", yes=yes)
             known = len(plan.remaining)
-            # The plan is too large for the audit log, so the entry gets the options that selected it.
-            options = {
-                name: value
-                for name, value in {**context.params, "user": user}.items()
-                if value and name not in ("yes", "is_login", "as_json")
-            }
-            try:
-                with audited(cluster, "undo", run_undo.role, options):
-                    undo = run_undo.function(cluster, plan=plan)
-            except KeyboardInterrupt as interrupt:
-                for note in getattr(interrupt, "__notes__", ()):
-                    echo(as_typed(note), err=True)
-                raise
+            undo = _run_audited(cluster, plan, {**context.params, "user": user})
             for line in () if as_json else plan.remaining[known:]:
                 echo(line)
     if as_json:
         print_json(summarize(plan, undo))
     elif undo is not None:
         echo(describe_result(plan, undo))
+
+
+def _run_audited(cluster: Admin, plan: Plan, parameters: dict[str, Any]) -> UUID:
+    """The plan is too large for the audit log, so the entry gets the options that selected it."""
+    options = {
+        name: value
+        for name, value in parameters.items()
+        if value and name not in ("yes", "is_login", "as_json")
+    }
+    try:
+        with audited(cluster, "undo", run_undo.role, options):
+            return run_undo.function(cluster, plan=plan)
+    except KeyboardInterrupt as interrupt:
+        for note in getattr(interrupt, "__notes__", ()):
+            echo(as_typed(note), err=True)
+        raise
 
 
 def print_plan(plan: Plan, *, write_off: bool = False) -> None:
