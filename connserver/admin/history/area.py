@@ -75,6 +75,7 @@ class _Restore:
         self._layout = layout
         self._since = since
         self._options = options
+        self._has_floors = history.declarations.has_floors(layout.chunk_kind, layout.place)
         self._changed = [oid for each in layout.partitions for oid in history.changed_in(each, since)]
         self._chunks = list(self._read_chunks())
 
@@ -114,7 +115,7 @@ class _Restore:
             )
         if kinds := sorted(entities.spreading_kinds):
             kept = entities.staying(kinds)
-            plan.notes.append(f"Any {' or '.join(kinds)} that appears in the area until then is removed too.")
+            plan.notes.append(f"Any {' or '.join(kinds)} that appears in the area meanwhile is removed too.")
             plan.follow_up = lambda admin: (
                 []
                 if remove_offspring(admin, layout, kinds, kept)
@@ -169,10 +170,9 @@ class _Restore:
 
     def _built_outside(self, chunk: _Chunk) -> dict[int, str]:
         """Describe the changed tiles of a chunk that are not restored, by `spot_of`."""
-        has_floors = self._history.declarations.has_floors(chunk.image.kind, self._layout.place)
         outside = changed_tiles(chunk.then, chunk.now).keys() - self._inside(chunk, chunk.then, chunk.now)
         fields = fields_of(chunk.image) or {}
-        return {spot_of(tile, has_floors): describe_tile(fields, tile) for tile in outside}
+        return {spot_of(tile, self._has_floors): describe_tile(fields, tile) for tile in outside}
 
     def _occupied(self, removed: set[int]) -> dict[Square, Image]:
         """Map tiles to the blocking entities that have come since the time, and that stay."""
@@ -195,7 +195,6 @@ class _Restore:
             if (touched := tiles.intersection(changed_tiles(fields_of(row.before), fields_of(row.after))))
         ]
         fields = fields_of(chunk.image) or {}
-        has_floors = self._history.declarations.has_floors(chunk.image.kind, self._layout.place)
 
         def keep(row: Change, kept: set[Tile], cause: Cause, reason: str) -> None:
             if kept := kept & tiles:
@@ -209,7 +208,7 @@ class _Restore:
             if why := protection(self._history, [row], plan, self._options):
                 keep(row, touched, *why)
             for tile in touched:
-                if (entity := occupied.get(chunk.square_of(spot_of(tile, has_floors)))) is not None:
+                if (entity := occupied.get(chunk.square_of(spot_of(tile, self._has_floors)))) is not None:
                     keep(row, {tile}, "conflict", f"lies under {title(entity)}, which stays")
         if not tiles:
             return

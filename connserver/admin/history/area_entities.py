@@ -286,7 +286,7 @@ class AreaEntities:
         )
 
     def _is_spent(self, row: Row) -> bool:
-        """Whether a row is the end of an entity that acted by itself, such as a bomb, which gains nothing."""
+        """Whether the server has deleted a row's object in that action, so it gained nothing, like a bomb."""
         is_gone = not row.user_name and self._history.stored_image(row.oid) is None
         return is_gone and next(self._history.stored_changes(row.oid)).action == row.action
 
