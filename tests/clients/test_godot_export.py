@@ -44,7 +44,7 @@ def project() -> dict[str, bytes]:
     files = {"project.godot": b"", "build.gd": (engine.HERE / "level_builder.gd").read_bytes()}
     with native.started(files, "-s", "build.gd") as godot:
         godot.communicate(timeout=START_S)
-        return addon | engine.project(Path(godot.args[3]))  # type: ignore[index, arg-type]
+        return addon | engine.project(Path(godot.args[3]))
 
 
 def check_level(path: Path) -> None:

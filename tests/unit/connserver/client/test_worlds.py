@@ -280,7 +280,8 @@ def test_the_blocking_client(monkeypatch):
         world = client.world("realm")
         assert client.world("realm") is world
         assert (world.me.x, world.entities["orc"].fields, world.map.name) == (10.5, {"hp": 10}, "land")
-        assert world.me.elevation is None
+        monkeypatch.setattr(type(world._world.me), "elevation", 3.0)
+        assert world.me.elevation == 3.0
         assert (world.walk_to(1, 2), gateway.take_inputs()[0][3]) == (1, {"x": 1, "y": 2})
         frame = {"msg": "room.shared", "room": ZONE, "events": [["said", "orc", 150, 200, {}]]}
         world._run(lambda: gateway.receive(frame))
