@@ -54,6 +54,8 @@ class FeatureLevel(IntEnum):
     steering at any angle, maps with floors, undos that are transactions, and the sources of entities' actions
     in the history.
     """
+    UPDATES = 9
+    """Migrations of types and arguments."""
 
 
 KNOWN: Final = max(FeatureLevel)
