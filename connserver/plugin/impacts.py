@@ -1,19 +1,24 @@
-"""Describes what a plugin change deletes, orphans or leaves without a handler."""
+"""Describes what a plugin change deletes, harms or hides."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.util.quantities import counted
 
+MAX_AFFECTED: Final = 1_000
+"""How many players or objects an impact lists."""
+
 
 class Impact(Struct, frozen=True):
     """A sentence, in which `{}` stands for the `count` and its `noun`.
 
-    With `deletes`, the change needs consent. With `is_partial`, the count is only a lower bound.
+    `deletes` and `harms` each need a consent of their own. With `is_partial`, the count is only a lower
+    bound. `affected` names players as "user NAME", and other objects by kind and ID.
     """
 
     text: str
@@ -21,12 +26,15 @@ class Impact(Struct, frozen=True):
     count: int
     deletes: bool = False
     is_partial: bool = False
+    harms: bool = False
+    example: str = ""
+    affected: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         amount = counted(self.count, self.noun)
         if self.is_partial:
             amount = f"at least {amount}" if self.count else f"an unknown number of {self.noun}s"
-        return self.text.replace("{}", amount, 1)
+        return self.text.replace("{}", amount, 1) + (f" Example: {self.example}" if self.example else "")
 
 
 def totals(impacts: Iterable[Impact]) -> list[Impact]:
@@ -34,8 +42,12 @@ def totals(impacts: Iterable[Impact]) -> list[Impact]:
     by_text: dict[tuple[str, str], Impact] = {}
     for impact in impacts:
         if other := by_text.get((impact.text, impact.noun)):
-            is_partial = impact.is_partial or other.is_partial
-            impact = replace(impact, count=impact.count + other.count, is_partial=is_partial)
+            impact = replace(
+                other,
+                count=impact.count + other.count,
+                is_partial=impact.is_partial or other.is_partial,
+                affected=tuple(dict.fromkeys((*other.affected, *impact.affected)))[:MAX_AFFECTED],
+            )
         by_text[impact.text, impact.noun] = impact
     return [impact for _, impact in sorted(by_text.items()) if impact.count or impact.is_partial]
 

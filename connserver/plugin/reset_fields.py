@@ -16,6 +16,11 @@ class ResetField(Struct, frozen=True, omit_defaults=True):
     is_removed: bool = False
     """Whether the new version just lacks the field, and nothing suggests a mistake."""
 
+    @property
+    def key(self) -> str:
+        """What a command sends to accept the reset."""
+        return f"{self.kind}.{self.field}"
+
 
 def distinct(resets: Iterable[ResetField]) -> list[ResetField]:
     """Merge the reports of several objects or partition groups, so that each field is listed once."""

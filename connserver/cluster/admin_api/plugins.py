@@ -18,13 +18,22 @@ MAX_FOLDER_CHARS: Final = 1_000
 MAX_CIPHERTEXT_BYTES: Final = 16_384
 """Twice `connserver.plugin.secrets.MAX_SECRET_BYTES`, which leaves room for the overhead of encryption."""
 
+STILL_CHECKING: Final = "still checking: "
+"""Begins the `Retryable` error with which a worker reports the progress of a long check, once a second.
+
+The same request, sent again, waits for the same work. Without one for five seconds, the worker gives it up.
+"""
+ALL_HARM: Final = "*"
+"""In `accepted`: also the harm that the check has not reported."""
+
 ATTACHED: Final = "attached"
 """The `state` of a plugin that is loaded."""
 
 PluginAction: TypeAlias = Annotated[
     str,
     Meta(
-        pattern=r"\A(attach|detach|reload|rollback)\Z", description="one of attach, detach, reload, rollback"
+        pattern=r"\A(attach|detach|reload|rollback|announce)\Z",
+        description="one of attach, detach, reload, rollback, announce",
     ),
 ]
 PluginName: TypeAlias = Annotated[str, Meta(max_length=32, description="the name of a plugin")]
@@ -117,13 +126,16 @@ class ResetFieldRow(AdminRecord):
 
 
 class ImpactRow(AdminRecord):
-    """An `Impact`: stored data that a change deletes, orphans or leaves without a handler."""
+    """An `Impact`: stored data that a change deletes, harms or hides."""
 
     text: str
     noun: str
     count: int
     deletes: bool
     is_partial: bool
+    harms: bool = fallback(False)
+    example: str = fallback("")
+    affected: tuple[str, ...] = fallback(())
 
 
 class PluginPlan(AdminRecord):
@@ -143,6 +155,14 @@ class PluginPlan(AdminRecord):
     """What will probably not work as the author meant, although nothing is lost."""
     impacts: list[ImpactRow] | None = fallback(None)
     """They include `shorter_kept_s`, which is all that an earlier release reports or reads."""
+    tests_values: bool = fallback(False)
+    """Whether the verdict depends on a group's data. Only then do commands send `accepted`."""
+    client_breaks: list[str] = fallback([])
+    """How the change breaks released clients."""
+    canary_impacts: list[ImpactRow] = fallback([])
+    """What happens to calls between groups for as long as some of them keep the running version."""
+    needs_announcement: bool = fallback(False)
+    """Whether the running version needs the new one's migrations to read what that sends."""
 
 
 class CheckPluginChange(Request[PluginPlan]):
@@ -159,6 +179,7 @@ class CheckPluginChange(Request[PluginPlan]):
     folder: PluginFolder = ""
     timeout_ms: HandlerTimeoutMs | None = None
     revision: Revision | None = None
+    accepted: tuple[str, ...] = ()
 
 
 class PreloadPluginChange(CheckPluginChange):
@@ -179,7 +200,11 @@ class PluginChanged(PluginPlan, kw_only=True):
 
 
 class ChangePlugin(Request[PluginChanged]):
-    """Attach, detach, reload or roll back a plugin in one group."""
+    """Attach, detach, reload or roll back a plugin in one group.
+
+    "announce" gives the running version the type migrations of the version in `code`, or else of the previous
+    one. It can be repeated, keeps the revision, and needs `FeatureLevel.UPDATES`.
+    """
 
     command = Command("worker.plugin.set", RunsOn.PRIMARY, mutates=True, timeout_s=CHANGE_TIMEOUT_S)
     group: int
@@ -193,6 +218,8 @@ class ChangePlugin(Request[PluginChanged]):
     timeout_ms: HandlerTimeoutMs | None = None
     revision: Revision | None = None
     """The revision that the change was checked against. The worker refuses it if there is a newer one."""
+    accepted: tuple[str, ...] = ()
+    """The `text` of each harm and the `key` of each reset that has the operator's consent, or ALL_HARM."""
 
 
 # --- quarantine ---
