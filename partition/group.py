@@ -168,7 +168,7 @@ class Group:
         self.http = HttpRequests(self, self._http_answers)
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
-        self._background = BackgroundWork(core, self.people, background)
+        self.background_work = BackgroundWork(core, self.people, background)
         dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new)
         core.router.handle(Wake, lambda operation: None)
 
@@ -444,7 +444,7 @@ class Group:
             elif work.is_login:
                 self._logins.finish(work, result)
             else:
-                self._background.finish(work, caller, result)
+                self.background_work.finish(work, caller, result)
 
     def undo(self, request: BeginUndo) -> None:
         """Start an operator's undo."""

@@ -1,4 +1,4 @@
-"""Declarative migrations: `plugin.migrate(…, renamed=…, dropped=…)`.
+"""Declarative migrations of kinds: `plugin.migrate(…, to=…, renamed=…, dropped=…, converted=…)`.
 
 A path names a field, or a key of a `TypedDict` inside a field: "merchants.*.wins" is the key `wins` of every
 entry in the field `merchants`.
@@ -6,6 +6,8 @@ entry in the field `merchants`.
 
 from __future__ import annotations
 
+from connserver.plugin.type_migrations import Conversions, Convert
+from connserver.protocol.plain_values import to_plain
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -24,6 +26,7 @@ class DeclaredMigration:
     function: Callable[[Fields], Fields]
     moved: Mapping[str, str]
     dropped: tuple[str, ...] = ()
+    converts: bool = False
 
     def __call__(self, fields: Fields) -> Fields:
         """Migrate the fields of one object."""
@@ -35,18 +38,20 @@ def declare_renames(
     to: int,
     renamed: Mapping[str, str],
     dropped: tuple[str, ...],
+    converted: Conversions,
     source: SourceLine,
 ) -> list[MigrationDeclaration]:
     """Return the migrations to schema `to` and back. Raises `PluginLoadError` if the paths are invalid."""
     _check_paths(renamed, dropped, source)
-    up = DeclaredMigration(_up(renamed, dropped), dict(renamed), dropped)
-    down = DeclaredMigration(
-        _down(renamed), {_sibling(path, name): path.rpartition(".")[2] for path, name in renamed.items()}
-    )
-    return [
-        MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source),
-        MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source),
-    ]
+    forwards = {path: forward for path, (forward, _) in converted.items()}
+    backwards = {path: back for path, (_, back) in converted.items() if back}
+    up = DeclaredMigration(_up(renamed, dropped, forwards), dict(renamed), dropped, bool(converted))
+    moved_back = {_sibling(path, name): path.rpartition(".")[2] for path, name in renamed.items()}
+    down = DeclaredMigration(_down(renamed, backwards), moved_back, (), bool(converted))
+    declared = [MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source)]
+    if backwards.keys() == forwards.keys():
+        declared.append(MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source))
+    return declared
 
 
 def _sibling(path: str, name: str) -> str:
@@ -70,7 +75,7 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
         source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
 
 
-def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields], Fields]:
+def _up(renamed: Mapping[str, str], dropped: Iterable[str], converted: Mapping[str, Convert]) -> Callable[[Fields], Fields]:
     """Return the function that migrates to the new schema."""
 
     def migrate(fields: Fields) -> Fields:
@@ -80,21 +85,30 @@ def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields]
         for path in dropped:
             for parent, old in _parents(fields, path):
                 parent.pop(old, None)
+        _convert(fields, converted)
         return fields
 
     return migrate
 
 
-def _down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
+def _down(renamed: Mapping[str, str], converted: Mapping[str, Convert]) -> Callable[[Fields], Fields]:
     """Return the function that migrates back. Dropped fields cannot be restored, and get their defaults."""
 
     def migrate(fields: Fields) -> Fields:
+        _convert(fields, converted)
         for path, name in reversed(list(renamed.items())):
             for parent, old in _parents(fields, path):
                 _rename(parent, name, old)
         return fields
 
     return migrate
+
+
+def _convert(fields: Fields, converted: Mapping[str, Convert]) -> None:
+    for path, convert in converted.items():
+        for parent, name in _parents(fields, path):
+            if name in parent:
+                parent[name] = to_plain(convert(parent[name]))
 
 
 def _rename(parent: Fields, old: str, new: str) -> None:

@@ -6,6 +6,7 @@ own. Consistency between declarations is checked when the plugin is loaded (`par
 
 from __future__ import annotations
 
+from connserver.plugin.type_migrations import Converted, TypeMigration, declare_type_migration, read_conversions
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -77,6 +78,7 @@ class Plugin:
         self.migrations: list[MigrationDeclaration] = []
         self.renamed_kinds = Renames("kind")
         self.renamed_methods: list[tuple[Mapping[str, str], SourceLine]] = []
+        self.type_migrations: list[TypeMigration] = []
         self.has_renames = False
         self.retentions: list[Retention] = []  # those of its parts
         self.presences: list[PresenceDeclaration] = []
@@ -403,6 +405,16 @@ class Plugin:
         to: int,
         renamed: Mapping[str, str] | None = None,
         dropped: Iterable[str] = (),
+        converted: Converted | None = None,
+    ) -> None: ...
+    @overload
+    def migrate(
+        self,
+        kind: Callable[..., Any],
+        *,
+        renamed: Mapping[Any, Any] | None = None,
+        dropped: Iterable[Any] = (),
+        converted: Converted | None = None,
     ) -> None: ...
     @overload
     def migrate(
@@ -410,24 +422,31 @@ class Plugin:
     ) -> None: ...
     def migrate(
         self,
-        kind: type[Object] | str = "",
+        kind: Callable[..., Any] | str = "",
         *,
         to: int = 0,
         down: bool = False,
         renamed: Mapping[str, str] | None = None,
         dropped: Iterable[str] = (),
+        converted: Converted | None = None,
         kinds: Mapping[str, str] | None = None,
         methods: Mapping[str, str] | None = None,
     ) -> Callable[[F], F] | None:
-        """Declare a schema migration: a function that converts stored fields from schema `to - 1` to `to`.
+        """Declare how stored values change with this version; see [Updating a live game](../updates.md).
 
+        For a dataclass, a `TypedDict`, an enum or a handler's arguments, name what is `renamed`, `dropped` or
+        `converted`: `plugin.migrate(Card, renamed={"xp": "experience"}, converted={"design": (str, int)})`.
+        The second function converts a value back. That applies to objects, timers, jobs and calls, and in a
+        rollback. Keep the call in all later versions.
+
+        For a kind, `migrate` decorates a function that converts stored fields from schema `to - 1` to `to`.
         Objects are migrated lazily, when they are read. The function receives a dict of all stored fields,
         including any that the kind no longer declares, and everything it returns is kept. With `down=True` it
         converts from `to + 1` back to `to`, which is needed to roll the plugin back. Transient and fast
         fields are in the dict by name (`fields["pucks"]`), but not in loops over it, and keep their values
         unless the function changes or pops them.
 
-        Renaming and dropping fields needs no function and works in both directions. Call `migrate` as a
+        `renamed`, `dropped` and `converted` need no such function, and also migrate back. Call `migrate` as a
         statement: `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. Use a path
         for nested fields: `"merchants.*.wins"` is the key `wins` of every `TypedDict` in the list or dict
         `merchants`.
@@ -438,18 +457,27 @@ class Plugin:
         """
         source = caller()
         if kinds is not None or methods is not None:
-            if any((kind, to, down, renamed, dropped)):
+            if any((kind, to, down, renamed, dropped, converted)):
                 source.refuse(
                     "migrate: `kinds` and `methods` need no schema; put them in a call of their own"
                 )
             self._rename(kinds or {}, methods or {}, source)
             return None
+        conversions = read_conversions(converted or {}, source)
+        if not (isinstance(kind, str) or (isinstance(kind, type) and issubclass(kind, Object))):
+            migration = declare_type_migration(kind, renamed or {}, dropped, conversions, source)
+            if to or down:
+                source.refuse(f"migrate: {migration.name} is no kind, and has no schema; omit `to` and `down`")
+            self.type_migrations.append(migration)
+            return None
         if to < 1:
-            source.refuse(f"migrate: `to` must be at least 1, not {to}")
-        if renamed or dropped:
+            source.refuse(
+                f"migrate: `to` must be at least 1, not {to}; raise the `schema` of the kind, and pass that"
+            )
+        if renamed or dropped or conversions:
             if down:
                 source.refuse("migrate: `renamed` and `dropped` also migrate back; omit `down`")
-            self.migrations += declare_renames(kind, to, dict(renamed or {}), as_names(dropped), source)
+            self.migrations += declare_renames(kind, to, dict(renamed or {}), as_names(dropped), conversions, source)
             return None
 
         def declare(function: F) -> F:

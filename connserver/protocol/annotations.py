@@ -81,10 +81,11 @@ class Boundable:
 @dataclass(frozen=True, slots=True)
 class Primitive(Boundable):
     """A primitive type: text, integer, number, boolean, bytes, null, any, reference (`Ref`) or id
-    (`ObjectId`).
+    (`ObjectId`). `targets` has the type argument of a reference.
     """
 
     name: str
+    targets: tuple[Any, ...] = field(default=(), compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -441,7 +442,7 @@ def _reference(annotation: Any, origin: Any) -> Type:
     from connserver.protocol.references import Ref
 
     if annotation is Ref or origin is Ref:
-        return Primitive("reference")
+        return Primitive("reference", typing.get_args(annotation))
     advice = (
         "use str, int, float, bool, bytes, None, Ref, an enum, a dataclass, datetime, Decimal, UUID, list, "
         "dict, set, tuple, TypedDict, Literal or a union"

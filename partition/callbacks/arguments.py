@@ -11,6 +11,9 @@ Invariant: a callback receives only values of the annotated types.
 
 from __future__ import annotations
 
+from connserver.protocol.annotations import NO_DEFAULT, Member, Record, Type, MapOf
+from connserver.protocol.plain_values import to_plain
+from partition.objects.translators import Translate, without_unknown_members
 import builtins
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
@@ -61,6 +64,14 @@ class Parameter(Struct, frozen=True):
     annotation: Any
     borrowed: builtins.type[Object] | None = None
     codec: Codec | None = None
+    declared: Type = Primitive("any")
+
+    def convert_stored(self, value: Any) -> Any:
+        """Like `convert`, for a value that another version of the plugin may have made."""
+        try:
+            return self.convert(value)
+        except ValueError:
+            return self.convert(without_unknown_members(self.declared, value))
 
     def decoded(self, value: Any) -> Any:
         """Return a converted value, or the default, as the callback receives it."""
@@ -71,6 +82,11 @@ class Parameter(Struct, frozen=True):
     @property
     def required(self) -> bool:
         return self.default is MISSING
+
+    @property
+    def member(self) -> Member:
+        """The parameter as a member of a record."""
+        return Member(self.name, self.declared, default=NO_DEFAULT if self.required else to_plain(self.default))
 
     def describe(self) -> Message:
         """Name, type and default, for the built-in `methods`."""
@@ -85,7 +101,7 @@ class Parameter(Struct, frozen=True):
 
 def argument(name: str, annotation: Any, default: Any = MISSING, keyword: bool = False) -> Parameter:
     """A parameter with this annotation; TypeError if messages cannot carry values of the type."""
-    return Parameter(name, type_name(annotation), converter(annotation), default, keyword, annotation)
+    return Parameter(name, type_name(annotation), converter(annotation), default, keyword, annotation, declared=read_annotation(annotation))
 
 
 def describe_arguments(parameters: Iterable[Parameter], rest: bool) -> Message:
@@ -106,7 +122,9 @@ class Signature(Struct, frozen=True):
     * `leading`: the names of the parameters for `ctx` and `me`.
     * `also`: further arguments that are consumed before the callback runs; only for error messages.
     * `borrows`: the parameters that borrow objects.
-    * `decode_result`: makes the `T` of a parameter `result: Result[T]`.
+    * `result`: the `T` of a parameter `result: Result[T]`.
+    * `function`, `returns`: the qualified name of the callback, and the type of its result.
+    * `translate`: applies the plugin's type migrations to the arguments.
     * `decodes`: whether the arguments need `decoded`.
     * `wraps_maps`: it returns a map whose keys are not names, which is sent as the field `result`.
     """
@@ -119,9 +137,44 @@ class Signature(Struct, frozen=True):
     leading: frozenset[str]
     also: tuple[str, ...] = ()
     borrows: tuple[Parameter, ...] = ()
-    decode_result: Callable[[Value], Any] | None = None
+    result: Parameter | None = None
+    function: str = ""
+    returns: Type = Primitive("any")
+    translate: Translate | None = None
     decodes: bool = False
     wraps_maps: bool = False
+
+    @property
+    def record(self) -> Record:
+        """The parameters and `result` as one type."""
+        members = [each.member for each in self.parameters]
+        if self.takes_result:
+            members.append(Member(RESULT, self.result.declared if self.result else Primitive("any")))
+        return Record(self.function, tuple(members))
+
+    def translated(self, arguments: Mapping[str, Value]) -> Message:
+        """Return a copy of arguments in the form of this version; ClientError `bad_argument`."""
+        try:
+            return self.translate(dict(arguments)) if self.translate else dict(arguments)
+        except ValueError as error:
+            raise ClientError("bad_argument", f"{self.label}: {error}") from None
+
+    def decode_result(self, value: Value) -> Any:
+        """Turn the fields of a reply back into the `T` of `Result[T]`. Raises ValueError."""
+        assert self.result is not None
+        value = to_plain(value)  # a thread returns the function's own value
+        if isinstance(value, dict) and [*value] == [RESULT]:
+            try:
+                return self._decode_returned(self.result, value[RESULT])
+            except ValueError:
+                if not any(isinstance(each, MapOf | Record) for each in options_of(self.result.declared)):
+                    raise
+        return self._decode_returned(self.result, value)
+
+    def _decode_returned(self, parameter: Parameter, value: Value) -> Any:
+        if self.translate is not None:
+            value = self.translate({RESULT: value}).get(RESULT)
+        return parameter.decoded(parameter.convert_stored(value))
 
     def decoded(
         self, positional: Sequence[Any], keywords: Mapping[str, Any]
@@ -137,7 +190,7 @@ class Signature(Struct, frozen=True):
                     values[position] = parameter.decoded(values[position])
             except ValueError as error:
                 raise ClientError("bad_argument", self._wrong(parameter.name, _printable(error))) from None
-        if self.decode_result is not None and (result := named[RESULT]).ok:
+        if self.result is not None and (result := named[RESULT]).ok:
             try:
                 named[RESULT] = Result(self.decode_result(result.value))
             except ValueError as error:
@@ -157,6 +210,8 @@ class Signature(Struct, frozen=True):
 
     def bind(self, fields: Mapping[str, Value]) -> tuple[list[Any], dict[str, Any]]:
         """Convert a client's fields to (positional, keyword) arguments; ClientError `bad_argument`."""
+        if self.translate is not None:
+            fields = self.translated(fields)
         positional, keywords, used = self._bind_declared(self.parameters, fields)
         if used != len(fields):
             self._bind_rest(fields, keywords)
@@ -170,7 +225,9 @@ class Signature(Struct, frozen=True):
         The same arguments go to the called method and to its `then`, and each uses those that it declares, so
         unknown ones are ignored here.
         """
-        positional, keywords, _ = self._bind_declared(self.parameters, arguments)
+        if self.translate is not None:
+            arguments = self.translated(arguments)
+        positional, keywords, _ = self._bind_declared(self.parameters, arguments, is_stored=True)
         if self.takes_result:
             if result is None:
                 raise ClientError(
@@ -180,7 +237,7 @@ class Signature(Struct, frozen=True):
         return positional, keywords
 
     def _bind_declared(
-        self, parameters: Iterable[Parameter], fields: Mapping[str, Value]
+        self, parameters: Iterable[Parameter], fields: Mapping[str, Value], *, is_stored: bool = False
     ) -> tuple[list[Any], dict[str, Any], int]:
         positional: list[Any] = []
         keywords: dict[str, Any] = {}
@@ -196,7 +253,7 @@ class Signature(Struct, frozen=True):
             else:
                 used += 1
                 try:
-                    value = parameter.convert(value)
+                    value = parameter.convert_stored(value) if is_stored else parameter.convert(value)
                 except ValueError as error:
                     raise ClientError("bad_argument", self._wrong(parameter.name, error)) from None
             if parameter.keyword:
@@ -207,7 +264,7 @@ class Signature(Struct, frozen=True):
 
     def convert(self, parameter: Parameter, fields: Mapping[str, Value]) -> Any:
         """Convert one argument; ClientError `bad_argument`."""
-        positional, keywords, _ = self._bind_declared((parameter,), fields)
+        positional, keywords, _ = self._bind_declared((parameter,), self.translated(fields))
         return keywords[parameter.name] if parameter.keyword else positional[0]
 
     def unbind(self, positional: Iterable[Any], keywords: Mapping[str, Any]) -> Message:
@@ -254,8 +311,8 @@ class Signature(Struct, frozen=True):
     def fits(self, arguments: Message) -> bool:
         """Whether stored arguments, made for an earlier version of the callback, fit this one."""
         try:
-            self.check_call(arguments)
-        except TypeError:
+            self._bind_declared(self.parameters, self.translated(arguments), is_stored=True)
+        except ClientError:
             return False
         return True
 

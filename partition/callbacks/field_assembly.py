@@ -42,6 +42,7 @@ def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str]
         violations=violations_of(type_),
         limits_whole=isinstance(type_, Boundable) and bool(type_.constraints),
         mixes_booleans=_mixes_booleans(type_),
+        declared=type_,
     )
     for warning in unenforced(type_):
         warn(warning)

@@ -9,9 +9,9 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.objects.conversion import TransientValues
 
 
-def kept_speeds(sampled: Iterable[tuple[int, TransientValues]], plugins: PluginTable) -> dict[str, float]:
+def kept_speeds(sampled: Iterable[TransientValues], plugins: PluginTable) -> dict[str, float]:
     """Return the declared speed of each kind with entities of which it is unknown whether they set theirs."""
-    kinds = {each.kind for _, each in sampled if each.values.get(CLASS_SPEED) is None}
+    kinds = {each.kind for each in sampled if each.values.get(CLASS_SPEED) is None}
     speeds = {
         kind.name: kind.fields["speed"].default for kind in kinds if kind and kind.cls in plugins.entities
     }

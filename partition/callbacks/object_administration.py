@@ -250,10 +250,10 @@ def _reverse(
         return None
     target = transaction.get(oid)
     if target is None or present is None:
-        transaction.create(kind, field_values(kind, without_name(fields)), oid, name)
+        transaction.create(kind, field_values(kind, kind.translate(without_name(fields))), oid, name)
         return {}
     changed = {key: value for key, value in fields.items() if value != present.get(key)}
-    for key, value in field_values(kind, changed).items():
+    for key, value in field_values(kind, kind.translate(changed)).items():
         assign_plain(kind, target, key, value)
     return changed
 

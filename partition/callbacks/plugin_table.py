@@ -7,6 +7,7 @@ Invariant: a table is complete and consistent from the start; a change of plugin
 
 from __future__ import annotations
 
+from partition.objects.former_forms import FormerForms
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any, Final, Literal
@@ -300,6 +301,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename, which the previous release cannot load."""
+    former_forms: dict[str, FormerForms] = field(default_factory=dict)
+    """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
     stored_backgrounds: dict[str, str] = field(default_factory=dict)
     """The names under which the jobs of renamed background functions are stored."""
@@ -330,6 +333,12 @@ class PluginTable(Struct, kw_only=True, eq=False):
         methods += [method for room in self.rooms.values() for method in room.methods.values()]
         methods += [method for world in self.worlds.values() for method in world.methods.values()]
         return sorted(methods, key=lambda method: (method.name, method.room))
+
+    def client_handlers(self) -> dict[str, Method]:
+        """All handlers whose arguments come from clients, by a name for operators."""
+        joins = (each for room in self.rooms.values() for each in (room.join, room.hooks.get("on_watch")))
+        methods = {f"{each.name} in {each.room}" if each.room else each.name: each for each in self.client_methods()}
+        return methods | {each.name: each for each in joins if each}
 
     def describe(self, roles: frozenset[str]) -> list[Message]:
         """The methods that a session with these roles can call, as in `client_methods`."""

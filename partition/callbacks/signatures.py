@@ -46,7 +46,7 @@ def read_signature(
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, ("ctx", "me") if me else ("ctx",), label, source)
     cls = _me_class(declared[1].name, hints, label, source) if me else None
-    return _signature(declared, 2 if me else 1, hints, label, source, cls, internal=internal)
+    return _signature(function, declared, 2 if me else 1, hints, label, source, cls, internal=internal)
 
 
 def read_room_signature(
@@ -62,14 +62,14 @@ def read_room_signature(
     leading = ("self", "ctx", "member") if member else ("self", "ctx")
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, leading, label, source)
-    return _signature(declared, len(leading), hints, label, source, cls, internal=internal)
+    return _signature(function, declared, len(leading), hints, label, source, cls, internal=internal)
 
 
 def read_job_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
     """Inspect a durable background function, whose parameters are all arguments."""
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, (), label, source)
-    signature = _signature(declared, 0, hints, label, source, None, internal=True)
+    signature = _signature(function, declared, 0, hints, label, source, None, internal=True)
     if signature.borrows:
         source.refuse(f"{label}: `{signature.borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
     if signature.takes_result:
@@ -97,7 +97,7 @@ def read_http_signature(function: Callable[..., Any], label: str, source: Source
     if len(declared) > len(leading):
         source.refuse(f"{label}: the parameters must be (ctx, request) or (ctx, me, request)")
     cls = _me_class(declared[1].name, hints, label, source) if has_me else None
-    return _signature(declared, len(leading), hints, label, source, cls, internal=False)
+    return _signature(function, declared, len(leading), hints, label, source, cls, internal=False)
 
 
 def _parameters(
@@ -113,6 +113,7 @@ def _parameters(
 
 
 def _signature(
+    function: Callable[..., Any],
     declared: list[inspect.Parameter],
     leading: int,
     hints: Mapping[str, Any],
@@ -147,7 +148,7 @@ def _signature(
     returned = _returned_type(hints.get("return"))
     if has_constraints(returned) and not any(isinstance(each, Record) for each in walk(returned)):
         source.warn(f"{label}: the constraints of a return type are not enforced; check the value yourself")
-    result = _result_decoder(hints.get(RESULT), label, source) if takes_result else None
+    result = _result_parameter(hints.get(RESULT), label, source) if takes_result else None
     return Signature(
         label,
         cls,
@@ -156,7 +157,9 @@ def _signature(
         takes_result,
         names,
         borrows=borrows,
-        decode_result=result,
+        result=result,
+        function=getattr(function, "__qualname__", label),
+        returns=returned,
         decodes=result is not None or any(parameter.codec for parameter in parameters),
         wraps_maps=any(map(has_typed_keys, options_of(returned))),
     )
@@ -169,29 +172,15 @@ def _returned_type(annotation: Any) -> Type:
         return read_annotation(Any)
 
 
-def _result_decoder(annotation: Any, label: str, source: SourceLine) -> Callable[[Value], Any] | None:
-    """Return the function that turns the fields of a reply back into the `T` of `Result[T]`."""
+def _result_parameter(annotation: Any, label: str, source: SourceLine) -> Parameter | None:
+    """Return a parameter of the type `T` for the annotation `Result[T]`."""
     if typing.get_origin(annotation) is not Result:
         return None
     (returned,) = typing.get_args(annotation)
     try:
-        parameter, _ = _unnamed_argument(returned, "plugin")
+        return _unnamed_argument(returned, "plugin")[0]
     except TypeError as error:
         source.refuse(f"{label}: argument `{RESULT}`: {error}")
-
-    def decode(value: Value) -> Any:
-        value = to_plain(value)  # a thread returns the function's own value
-        if isinstance(value, dict) and [*value] == [RESULT]:
-            try:
-                return parameter.decoded(parameter.convert(value[RESULT]))
-            except ValueError:
-                if not any(
-                    isinstance(each, MapOf | Record) for each in options_of(read_annotation(returned))
-                ):
-                    raise
-        return parameter.decoded(parameter.convert(value))
-
-    return decode
 
 
 @cache_built_in
@@ -199,7 +188,7 @@ def _unnamed_argument(annotation: Any, origin: Origin) -> tuple[Parameter, list[
     """Return a required parameter with this annotation, and the warnings about the annotation."""
     type_ = read_annotation(annotation)
     parameter = Parameter(
-        "", *named_converter(type_), MISSING, False, annotation, codec=codec_of(type_, origin)
+        "", *named_converter(type_), MISSING, False, annotation, codec=codec_of(type_, origin), declared=type_
     )
     return parameter, unenforced(type_)
 

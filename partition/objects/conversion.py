@@ -87,7 +87,7 @@ def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion
     result = Conversion(transients)
     stored = kind.read(image)
     try:
-        values = _migrate(kind, image, transients)
+        values = migrate_transients(kind, image, transients)
     except PluginLoadError as error:
         values = dict(transients.values)
         result.failure = str(error)
@@ -139,7 +139,7 @@ def current_name(kind: Kind, image: Image, name: str, schema: int) -> str:
     return name
 
 
-def _migrate(kind: Kind, image: Image, transients: TransientValues) -> dict[str, Any]:
+def migrate_transients(kind: Kind, image: Image, transients: TransientValues) -> dict[str, Any]:
     """Return the migrated transient values, and any other fields that the migrations derive from them.
 
     The migrations run with and without the transient values. A field that differs between the two results is

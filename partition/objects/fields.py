@@ -216,7 +216,7 @@ def _check_reference(value: Any) -> None:
 
 
 def _check_id(value: Any) -> None:
-    if type(value) is not int:
+    if type(value) not in (int, str):  # it is a string in stored arguments
         raise _mismatch("an ObjectId", value)
 
 
@@ -495,7 +495,8 @@ def _record(record: Record, members: dict[str, FieldType]) -> FieldType:
         }
         add_defaults(visible)
         if not value.keys() <= members.keys():
-            reading.keep(visible, {name: element for name, element in value.items() if name not in members})
+            unknown = {name: element for name, element in value.items() if name not in members}
+            reading.keep(visible, unknown, is_complete=value.keys() >= members.keys())
         return visible
 
     _check_members(record.name, members, defaults)

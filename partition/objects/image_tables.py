@@ -50,7 +50,14 @@ class ImageSnapshot:
 
     def of_kind(self, kind: str) -> ImageSnapshot:
         """Return only the images of one kind."""
-        return ImageSnapshot(column for column in self._columns if column.kind == kind)
+        return self.where(lambda name, _: name == kind)
+
+    def where(self, includes: Callable[[str, int], bool]) -> ImageSnapshot:
+        """Return only the images of some kinds and schemas."""
+        return ImageSnapshot(column for column in self._columns if includes(column.kind, column.schema))
+
+    def __len__(self) -> int:
+        return sum(column.count for column in self._columns)
 
     def __add__(self, other: ImageSnapshot) -> ImageSnapshot:
         return ImageSnapshot(self._columns + other._columns)
@@ -70,6 +77,7 @@ class ImageTables:
     def __init__(self) -> None:
         self.on_pack: Callable[[str, int, int, Rows], None] = lambda kind, schema, partition, rows: None
         """Called for each table that is being packed. It must not use the tables."""
+        self.on_put: Callable[[list[Image]], None] | None = None
         self._columns: dict[str, dict[tuple[int, int], Column]] = {}
         """Kind → (schema, block) → column."""
         self._blocks: list[tuple[Column, ...]] = [()] * (PARTITIONS // BLOCK_PARTITIONS)
@@ -128,6 +136,8 @@ class ImageTables:
 
         A run of images that replace rows of one table needs only one search for that table.
         """
+        if self.on_put is not None:
+            self.on_put(images := list(images))
         rows: Rows = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data

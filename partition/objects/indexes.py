@@ -99,6 +99,8 @@ class KindIndex:
     def fits(self, kind: Kind) -> bool:
         """Whether another version of the kind would list all objects under the same values."""
         own = self.kind
+        if kind is not own and (_is_translated(kind) or _is_translated(own)):
+            return False
         return kind.cls is own.cls or (
             (kind.schema, kind.index, kind.unique) == (own.schema, own.index, own.unique)
             and all(kind.fields[name].default == own.fields[name].default for name in self.fields)
@@ -179,6 +181,8 @@ class KindIndex:
 
     def _read_batch(self, oids: list[int]) -> list[tuple[Any, ...]] | None:
         """Return the indexed values of objects of one partition, or None if any needs the slower `_read`."""
+        if _is_translated(self.kind):
+            return None
         try:
             data = self._images.data_of(oids, self.kind.name, self.kind.schema)
             rows = list(map(astuple, map(self._decode, data)))
@@ -191,7 +195,7 @@ class KindIndex:
         """Return the indexed values, or None for an unreadable object, which must not fail lookups."""
         if image is None or image.data is None or image.kind not in self.stored_as:
             return None
-        if image.schema == self.kind.schema:
+        if image.schema == self.kind.schema and not _is_translated(self.kind):
             try:
                 values = astuple(self._decode(image.data))
                 hash(values)
@@ -405,6 +409,11 @@ def _few(oids: list[int]) -> int | tuple[int, ...]:
 
 
 # The time limit can interrupt `_add` and `_remove` at any point, so both are idempotent.
+
+
+def _is_translated(kind: Kind) -> bool:
+    """Whether a type migration can change an indexed value."""
+    return bool(kind.translated) and any(each.name in kind.index + kind.unique for each in kind.translated)
 
 
 def _add(holders: Holders, value: Any, oids: list[int]) -> None:

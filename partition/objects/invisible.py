@@ -22,12 +22,16 @@ Steps: TypeAlias = tuple[str | tuple[int, int], ...]
 
 
 class Part(Struct, frozen=True, eq=False):
-    """The invisible `members` of one map. `path` is the map's location in messages, such as "*.spot"."""
+    """The invisible `members` of one map. `path` is the map's location in messages, such as "*.spot".
+
+    `is_complete`: the map was stored with all the members that are declared now.
+    """
 
     visible: dict[str, Any]
     members: dict[str, Any]
     steps: Steps
     path: str
+    is_complete: bool
 
 
 class Reading(Struct, frozen=True):
@@ -53,9 +57,9 @@ class Reading(Struct, frozen=True):
         """Return a cursor at the same location that collects its parts separately."""
         return Reading(self.steps, self.path)
 
-    def keep(self, visible: dict[str, Any], members: dict[str, Any]) -> None:
+    def keep(self, visible: dict[str, Any], members: dict[str, Any], *, is_complete: bool) -> None:
         """Record the invisible members of the map at this location."""
-        self.parts.append(Part(visible, members, self.steps, self.path))
+        self.parts.append(Part(visible, members, self.steps, self.path, is_complete))
 
     @property
     def invisible(self) -> int:

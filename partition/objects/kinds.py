@@ -7,6 +7,8 @@ read, which needs one of the plugin's migrations for each step up or down.
 
 from __future__ import annotations
 
+from connserver.protocol.annotations import Primitive, Type
+from partition.objects.translators import DROPPED, Translate
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -71,7 +73,7 @@ class Field(Struct, frozen=True):
 
     `type` and `default` are about plain values, which the `codec` converts for handlers. `limits_whole`: a
     constraint is about the whole value, so checking the changed entries is not enough. `mixes_booleans`: it
-    can hold both 1 and True, which `==` cannot tell apart.
+    can hold both 1 and True, which `==` cannot tell apart. `translate` applies the plugin's type migrations.
     """
 
     name: str
@@ -84,6 +86,8 @@ class Field(Struct, frozen=True):
     violations: Violations | None = None
     limits_whole: bool = False
     mixes_booleans: bool = False
+    declared: Type = Primitive("any")
+    translate: Translate | None = None
 
     def decoded(self, plain: Any) -> Any:
         """Return a plain value as handlers see it."""
@@ -112,6 +116,14 @@ class Field(Struct, frozen=True):
         default = self.default
         return default if type(default) in IMMUTABLE_TYPES else copied(default)
 
+    def translated(self, value: Any) -> Any:
+        """Return a stored value in the current form of its type. Raises ValueError."""
+        if self.translate is None:
+            return value
+        if (current := self.translate(value)) is not DROPPED:
+            return current
+        return value if self.default is REQUIRED else self.make_default()
+
     def from_stored(self, value: Any) -> Any:
         """Convert and check a stored value.
 
@@ -127,6 +139,7 @@ class Field(Struct, frozen=True):
 
         Returns the value and the keys that are now invisible.
         """
+        value = self.translated(value)
         if self.type.adapt is None:
             return self.from_stored(value), []
         reading = Reading()
@@ -198,6 +211,7 @@ class Kind(Struct, eq=False):
     """The checks of the fields whose stored values are immutable and need no conversion."""
     codecs: dict[str, Codec] = msgspec.field(default_factory=dict)
     constrained: tuple[Field, ...] = ()
+    translated: tuple[Field, ...] = ()
     cached: tuple[str, ...] = ()
     """The names of the class's cached properties."""
     differs: bool = False
@@ -226,6 +240,12 @@ class Kind(Struct, eq=False):
         }
         self._classify_shared()
         self._find_python_features()
+
+    def find_translated(self) -> None:
+        """Take note of the fields that have been given translators."""
+        self.translated = tuple(field for field in self.fields.values() if field.translate)
+        for field in self.translated:
+            self.scalar_checks.pop(field.name, None)
 
     def _find_python_features(self) -> None:
         fields, cls = self.fields.values(), self.cls
@@ -335,13 +355,38 @@ class Kind(Struct, eq=False):
     def read(self, image: Image) -> dict[str, Any]:
         """Return the raw stored fields, migrated to this schema. Raises PluginLoadError on failure."""
         if image.kind != self.name or image.schema == self.schema:
-            return read_fields(image, self.stored)
+            fields = read_fields(image, self.stored)
+            return self._translate_stored(fields, image) if self.translated else fields
         fields = self.migrate(read_fields(image), image.oid, self.migrations(image.schema), {})
         # The migrations saw the defaults of the transient fields. Those that they return are not stored data.
         for name in self.transients:
             if name in fields and fields[name] == self.fields[name].default:
                 del fields[name]
+        return self._translate_stored(fields, image)
+
+    def _translate_stored(self, fields: RawFields, image: Image) -> RawFields:
+        for field in self.translated:
+            if field.name in fields and not field.transient:
+                try:
+                    fields[field.name] = field.translated(fields[field.name])
+                except ValueError as error:
+                    raise PluginLoadError(
+                        f"the stored {self.name} {format_oid(image.oid)}, field {field.name!r}: {error}"
+                    ) from None
         return fields
+
+    def translate(self, fields: RawFields) -> RawFields:
+        """Apply the type migrations in place, to each field on which they do not fail."""
+        for field in self.translated:
+            with suppress(KeyError, ValueError):
+                fields[field.name] = field.translated(fields[field.name])
+        return fields
+
+    def is_current(self, image: Image) -> bool:
+        """Whether no migration changes a readable image."""
+        return (image.kind, image.schema) == (self.name, self.schema) and (
+            not self.translated or _pack(self.read(image)) == _pack(read_fields(image, self.stored))
+        )
 
     def load(self, image: Image) -> Object:
         """Build the live object for an image. Raises PluginLoadError if its fields do not fit the kind."""
@@ -445,6 +490,9 @@ class Kind(Struct, eq=False):
         named = fields.pop(NAME, "")
         for to, step in steps:
             where = f"plugin {self.plugin}: migrate({self.name!r}, to={to})"
+            if self.translated and step is self.up.get(to):  # it is written for this version's types
+                self.translate(fields)
+                self.translate(transients)
             try:
                 fields = self._run_migration(step, fields, transients)
             except Exception as error:

@@ -26,9 +26,6 @@ Entries = dict[str, set[Any] | None]
 IDLE_OBJECT_BYTES = 64 << 10
 """A larger object stays live when it is idle, because players would notice the time that loading it takes."""
 
-SAMPLED_LIVE_OBJECTS = 4_096
-"""How many of the most recent live objects are considered for a sample."""
-
 
 class Snapshots(Protocol):
     """The saved transient fields of a primary's objects."""
@@ -115,27 +112,13 @@ class LiveObjects:
                 if kind is None or not (values.are_defaults(kind) and self._is_plain(oid)):
                     yield oid, values
 
-    def sample_transients(self, limit: int | None) -> Iterator[tuple[int, TransientValues]]:
-        """Yield the transient fields of up to `limit` objects of each kind, or of all if it is None.
-
-        Objects in use come first, and those with only defaults are left out. The values are not copied.
-        """
-        recent = defaultdict(list)
-        in_use = chain(chain.from_iterable(self.unsaved_transients.values()), reversed(self._live))
-        for oid in islice(in_use, SAMPLED_LIVE_OBJECTS):
-            recent[type(self._live.get(oid))].append(oid)
-        for kind in self._kinds.by_class.values():
-            if kind.transients:
-                images = chain.from_iterable(map(self._images.images, self._kinds.stored_as(kind)))
-                oids = dict.fromkeys([*recent[kind.cls], *(image.oid for image in islice(images, limit))])
-                yield from islice(self._changed_transients(kind, oids), limit)
-
-    def _changed_transients(self, kind: Kind, oids: Iterable[int]) -> Iterator[tuple[int, TransientValues]]:
-        for oid in oids:
-            live = self._live.get(oid)
-            values = self._saved_values(oid) if live is None else _transient_values(live, kind)
-            if values is not None and not (values := values.as_read_by(kind)).are_defaults(kind):
-                yield oid, values
+    def changed_transients(self, image: Image) -> TransientValues | None:
+        """Return an object's transient fields without copying them, or None if it has only defaults."""
+        kind, live = self._kinds.of_image(image), self._live.get(image.oid)
+        if kind is None or not kind.transients:
+            return None
+        values = self._saved_values(image.oid) if live is None else _transient_values(live, kind)
+        return None if values is None or (values := values.as_read_by(kind)).are_defaults(kind) else values
 
     def _saved_values(self, oid: int) -> TransientValues | None:
         unread = self._unread_transients.get(oid)

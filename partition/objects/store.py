@@ -7,6 +7,7 @@ Invariant: a live object has the values of its image, and is dropped when anothe
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
@@ -140,6 +141,10 @@ class Store(LiveObjects):
     def snapshot(self) -> ImageSnapshot:
         """Return all images as they are now. This is fast even for millions of them."""
         return self._images.snapshot()
+
+    def watch(self, on_put: Callable[[list[Image]], None] | None) -> None:
+        """Pass all new images and deletions to this function, instead of to the previous one."""
+        self._images.on_put = on_put
 
     def page(self, kind: str, after: int, count: int) -> list[Image]:
         """Return the first `count` images of a kind with ids above `after`. "" means all plugin kinds."""
@@ -318,12 +323,9 @@ class Store(LiveObjects):
         """How many objects of each plugin kind are stored in each schema."""
         return {kind: self._images.counts(kind) for kind in sorted(self._plugin_kinds())}
 
-    def samples(self, limit: int | None) -> Iterator[Image]:
-        """Yield up to `limit` undamaged objects of each plugin kind and schema, or all if it is None."""
-        for kind in self._plugin_kinds():
-            for schema in self._images.counts(kind):
-                images = self._images.images(kind, schema)
-                yield from islice((image for image in images if not self.is_damaged(image.oid)), limit)
+    def samples(self, kind: str, limit: int) -> Iterator[Image]:
+        """Yield up to `limit` undamaged objects of a kind."""
+        return islice((image for image in self._images.images(kind) if not self.is_damaged(image.oid)), limit)
 
     # --- indexes ---
 

@@ -113,7 +113,7 @@ def define_view(
     names = sql_names(shown, OBJECT_COLUMNS)
     columns = tuple(Column(names[field], sql_type(types[field]), kind.fields[field]) for field in shown)
     defaults = {field: value for field, value in kind.defaults().items() if field in types}
-    migrations = code_digests if kind.up or kind.down else ""
+    migrations = code_digests if kind.up or kind.down or kind.translated else ""
     definition = repr((name, stored_kinds, kind.schema, types, defaults, migrations))
     definition += "".join(f"{each.name} {each.field.type.name}" for each in columns if each.field.codec)
     # The default of a TypedDict member can be a marker, whose repr has an address that differs by process.

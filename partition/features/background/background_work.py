@@ -35,6 +35,8 @@ class BackgroundWork:
         self._core = core
         self._people = people
         self._submit = submit
+        self.awaited: dict[int, Background] = {}
+        """The work whose `then` has yet to run, by the identity of its arguments."""
         self._origins = WeakValueDictionary[int, _Origin]()
         core.outcomes.handle(Background, self._start)
         core.outcomes.deleted.connect(self._object_deleted)
@@ -48,6 +50,7 @@ class BackgroundWork:
             work = replace(work, question=request, held=held)
         if work.then and work.oid in self._core.dispatcher.store:
             work = replace(work, origin=self._origins.setdefault(work.oid, _Origin()))
+            self.awaited[id(work.arguments)] = work
         if work.call is None:
             self._submit(work, caller)
         else:
@@ -65,6 +68,7 @@ class BackgroundWork:
     def run_then(self, finished: _Finished) -> None:
         """Make an attempt at the `then` of finished work."""
         core, work, caller, result = self._core, finished.work, finished.caller, finished.result
+        self.awaited.pop(id(work.arguments), None)
         if work.held and not core.router.is_local(work.held):
             return  # a split has moved the request to another worker
         outcome: Outcome | None
@@ -81,6 +85,7 @@ class BackgroundWork:
             with self._people.request_from(work.address):
                 outcome = core.executor.execute(invocation, finished)
         if outcome is None:
+            self.awaited[id(work.arguments)] = work
             return
         if work.held:
             core.calls.release(work.held)

@@ -228,9 +228,7 @@ class Jobs:
             return
         function = self._function(job)
         assert function is not None, "a change of plugins rebuilds the queues"
-        try:
-            function.signature.check_call(job.arguments)
-        except TypeError:  # its message can quote an argument, which operators must not see
+        if not function.signature.fits(job.arguments):
             reason = f"the stored arguments do not fit the parameters of {job.function}"
             self._list_as_parked(oid, job, Refusal("bad_argument", reason))
             return
@@ -241,7 +239,8 @@ class Jobs:
         self._running[oid] = key
         self._busy_threads[key] += 1
         self._objects.put(oid, replace(job, starts=job.starts + 1))
-        work = Background(oid=job.origin, function=job.function, arguments=job.arguments, then="", job=oid)
+        arguments = function.signature.translated(job.arguments)  # a job process has no migrations
+        work = Background(oid=job.origin, function=job.function, arguments=arguments, then="", job=oid)
         self._core.turn.after_commit(partial(self._submit, work, job.caller))
 
     def _backoff(self, first_s: float, attempt: int) -> float:

@@ -311,4 +311,5 @@ def _rate(hz: float) -> float:
 def shared_form(kind: Kind) -> object:
     """Return everything that determines how clients see objects of a kind, or None if they see nothing."""
     fields = [(field.name, field.shared, field.type.members) for field in (*kind.shared, *kind.fast)]
-    return (kind.schema, fields) if fields else None
+    translated = [field.type.name for field in kind.translated if field.shared]
+    return (kind.schema, fields, translated) if fields else None

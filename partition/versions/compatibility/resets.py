@@ -1,4 +1,4 @@
-"""Predicts which transient and fast fields a plugin change would reset, from samples of their values."""
+"""Predicts which transient and fast fields a plugin change would reset."""
 
 from __future__ import annotations
 
@@ -17,32 +17,14 @@ from partition.objects.conversion import Conversion, TransientValues, convert, i
 from partition.objects.kinds import MISFIT_ERRORS, Kind
 from partition.objects.store import Store
 
-_pack = reusable_packer()
 
 
-class LiveSample(Struct, frozen=True):
+class LiveValues(Struct, frozen=True):
     """An object's `image` and its packed transient `values`, which are in this `schema`."""
 
     image: Image
     schema: int
     values: bytes
-
-
-def live_samples(
-    store: Store, sampled: Iterable[tuple[int, TransientValues]], max_bytes: float
-) -> list[LiveSample]:
-    """Pack the result of `Store.sample_transients`, up to about `max_bytes` for each kind."""
-    samples = []
-    sizes: Counter[str] = Counter()
-    for oid, transients in sampled:
-        image, kind = store.image(oid), transients.kind
-        if image is None or kind is None or store.is_damaged(oid) or sizes[kind.name] >= max_bytes:
-            continue
-        with suppress(PluginLoadError):  # the running version cannot read it either
-            sample = LiveSample(image_in_schema(kind, image), kind.schema, _pack(transients.values))
-            samples.append(sample)
-            sizes[kind.name] += len(sample.values) + len(image.data or b"")
-    return samples
 
 
 def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) -> Iterator[ResetField]:
@@ -54,20 +36,20 @@ def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) 
                 yield _misfit(kind, name, image.schema, reason)
 
 
-def resets_of_sample(kind: Kind, sample: LiveSample) -> Iterator[ResetField]:
-    """Yield the fields that lose their values. Raises PluginLoadError if a migration fails on the sample."""
-    conversion = convert(kind, sample.image, TransientValues(msgpack.unpackb(sample.values), sample.schema))
+def resets_of_values(kind: Kind, live: LiveValues) -> Iterator[ResetField]:
+    """Yield the fields that lose their values. Raises PluginLoadError if a migration fails on them."""
+    conversion = convert(kind, live.image, TransientValues(msgpack.unpackb(live.values), live.schema))
     if conversion.failure:
         raise PluginLoadError(conversion.failure)
     for name, reason in conversion.misfits.items():
         if conversion.is_too_large and name in kind.stored:
             yield _too_large(kind, name, reason)
         else:
-            yield _misfit(kind, name, sample.schema, reason)
+            yield _misfit(kind, name, live.schema, reason)
     renames = dict(_probable_renames(kind, conversion))
     for name, value in conversion.undeclared.items():
         if name in renames:
-            yield _undeclared_rename(kind, name, renames[name], sample.schema)
+            yield _undeclared_rename(kind, name, renames[name], live.schema)
         elif value:
             yield _removed(kind, name)
 

@@ -1,0 +1,128 @@
+"""Resolves the type migrations of a plugin: which current member each stored name or value stands for.
+
+A version applies its own migrations forwards. It applies those that a newer version *lends* it backwards,
+after a rollback and while other groups already run that version.
+
+Invariant: a name or value that a type declares always stands for itself, so a migration never changes a value
+in the current form, and applying it twice does no harm.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from enum import Enum, Flag
+from typing import Any
+
+from msgspec import Struct
+
+from connserver.plugin.type_migrations import Convert, TypeMigration
+from connserver.protocol.annotations import NO_DEFAULT, Choice, Primitive, Record, Type
+from connserver.protocol.plain_values import plain_member
+
+
+class Step(Struct, frozen=True):
+    """Moves a member from `old` to `new`, which is "" to drop it. With equal names, it converts in place."""
+
+    old: str
+    new: str
+    convert: Convert | None = None
+    is_one_way: bool = False
+
+
+class FormerForms:
+    """The migrations of one plugin, by the name of their target."""
+
+    def __init__(self) -> None:
+        self.own: defaultdict[str, list[TypeMigration]] = defaultdict(list)
+        self.lent: defaultdict[str, list[tuple[TypeMigration, Mapping[str, Type]]]] = defaultdict(list)
+        """Each with the types that the target's members have in the newer version."""
+        self.uses_lent = False
+        """Whether a lent migration has applied to any of the types that were resolved."""
+
+    def routes(self, record: Record) -> dict[str, list[Step]]:
+        """Return, by stored name, the steps that take a value to a declared member or drop it."""
+        declared = {member.name for member in record.members}
+        forwards = [step for migration in self.own.get(record.name, ()) for step in _steps(migration)]
+        backwards = list(self._steps_back(record, forwards))
+        routes = {}
+        for start in dict.fromkeys(step.old for step in backwards + forwards):
+            name, route = start, []
+            for step in backwards + forwards:
+                if step.old == name and (step.new == name or name not in declared):
+                    route.append(step)
+                    name = step.new
+            if route and (name in declared or not name):
+                routes[start] = route
+                self.uses_lent |= route[0] in backwards
+        return routes
+
+    def _steps_back(self, record: Record, own: list[Step]) -> Iterator[Step]:
+        types = {member.name: member.type for member in record.members}
+        shared = {(step.old, step.new) for step in own}
+        for migration, newer_types in reversed(self.lent.get(record.name, ())):
+            for step in reversed(_steps(migration)):
+                back = migration.converted[step.new][1] if step.convert else None
+                if step.old == step.new:
+                    applies = step.old not in types or types[step.old] != newer_types.get(step.old)
+                else:
+                    applies = bool(step.new) and (step.old, step.new) not in shared
+                if applies and (back or not step.convert):
+                    yield Step(step.new, step.old, back)
+
+    def restored(self, record: Record) -> dict[str, Any]:
+        """Return the values of the members that a newer version has dropped."""
+        values = {}
+        for migration, _ in self.lent.get(record.name, ()):
+            for member in (each for each in record.members if each.name in migration.dropped):
+                fallback = migration.dropped[member.name]
+                if (value := member.default if fallback is NO_DEFAULT else fallback) is not NO_DEFAULT:
+                    values[member.name], self.uses_lent = value, True
+        return values
+
+    def members(self, cls: type[Enum]) -> dict[Any, str]:
+        """Return the current name for each former name or value of an enum, or "" if it was dropped."""
+        former = _former_members(cls, self.own.get(cls.__name__, []))
+        lent = [migration for migration, _ in self.lent.get(cls.__name__, ())]
+        for newer in dict.fromkeys(each.target for each in lent if isinstance(each.target, type(Enum))):
+            successors = _former_members(newer, [each for each in lent if each.target is newer])
+            for name, member in cls.__members__.items():
+                successor = successors.get(plain_member(member)) or successors.get(name)
+                if successor and (successor == name or successor not in cls.__members__):
+                    if (value := plain_member(newer[successor])) not in stored_values(cls):
+                        former.setdefault(value, name)
+                    former.setdefault(successor, name)
+                    self.uses_lent = True
+        return former
+
+
+def _steps(migration: TypeMigration) -> list[Step]:
+    converted, moves = migration.converted, [*migration.renamed.items()]
+    moves += [(name, name) for name in converted if name not in migration.renamed.values()]
+    return [
+        Step(old, new, converted[new][0], not converted[new][1]) if new in converted else Step(old, new)
+        for old, new in moves
+    ] + [Step(name, "", None, fallback is NO_DEFAULT) for name, fallback in migration.dropped.items()]
+
+
+def _former_members(cls: type[Enum], migrations: list[TypeMigration]) -> dict[Any, str]:
+    former: dict[Any, str] = {}
+    for migration in migrations:
+        for old, new in (migration.renamed | dict.fromkeys(migration.dropped, "")).items():
+            former = {key: new if old in (name, name.lower()) else name for key, name in former.items()}
+            former[old] = new
+            if isinstance(old, str) and old.lower() not in stored_values(cls):
+                former[old.lower()] = new  # what `auto()` gives the members of a StrEnum
+    return {key: name for key, name in former.items() if name in cls.__members__ or not name}
+
+
+def stored_values(cls: type[Enum]) -> dict[Any, str]:
+    """Return the names of an enum's members by their stored values."""
+    return {plain_member(member): member.name for member in cls}
+
+
+def enum_of(type_: Type) -> type[Enum] | None:
+    """Return the class of an enum or of flags."""
+    if isinstance(type_, Choice):
+        return next((type(each) for each in type_.members if isinstance(each, Enum)), None)
+    return type_.cls if isinstance(type_, Primitive) and type_.cls and issubclass(type_.cls, Flag) else None

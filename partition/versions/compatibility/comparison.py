@@ -1,0 +1,314 @@
+"""Compares the declared types of two versions. Pure.
+
+Invariant: without a difference, the new version reads every value of the old one with the same meaning. A
+pair of shapes that no rule here recognizes as equal or wider is therefore a difference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from connserver.protocol.plain_values import plain_set
+from partition.versions.compatibility.shapes import values_at
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from partition.versions.compatibility.declarations import GAME_CODE, Declarations, Declared
+from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
+from partition.versions.compatibility.scalars import compare_limits, compare_members, is_wider
+from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted
+
+_SEQUENCES: Final = {"list", "set", "tuple"}
+
+
+class Comparison(Struct, frozen=True):
+    """The differences in the kinds and handlers that both versions declare, and what breaks clients."""
+
+    kinds: dict[str, list[Difference]]
+    handlers: dict[str, list[Difference]]
+    client_breaks: list[str]
+
+
+def compare(old: Declarations, new: Declarations) -> Comparison:
+    """Find all that `new` may read otherwise than `old` has written it, and all that clients would notice."""
+    return Comparison(
+        {name: _differences(old.kinds[name], each) for name, each in new.kinds.items() if name in old.kinds},
+        {name: _differences(old.handlers[name], each) for name, each in new.handlers.items() if name in old.handlers},
+        [*_broken_requests(old, new), *_broken_updates(old, new)],
+    )
+
+
+def _differences(old: Declared, new: Declared) -> list[Difference]:
+    schema = new.schema and max(new.schema, old.schema + 1)
+    place = Place(schema=schema, is_converted=old.schema != new.schema)
+    retired = old.retired if old.schema else old.retired or {}
+    differences = list(_Shapes(retired, is_kind=bool(schema)).compare(old.shape, new.shape, place))
+    if old.targets and new.targets and set(old.targets).isdisjoint(new.targets):
+        change = f"{new.shape.name} no longer runs on the kind {old.targets[0]}"
+        differences.append(Difference(Effect.MISREADS, place, change, "keep it, and add another handler"))
+    return differences
+
+
+def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
+    for name, declared in old.sent.items():
+        if name not in new.sent:
+            yield f"Released clients can no longer call {name}. Keep the method until they have updated."
+            continue
+        ignored = new.sent[name].is_open
+        for each in _differences(declared, new.sent[name]):
+            if each.effect in HARMFUL or (each.effect is Effect.HIDES and (each.place.new or not ignored)):
+                remedy = "accept both forms until they have updated" if "converted=" in each.remedy else each.remedy
+                yield f"Calls of {name} by released clients may fail: {each.change}. To keep them working, {remedy}."
+
+
+def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
+    """Clients are expected to tolerate further fields and enum members, but not replaced ones."""
+    for name in (name for name in old.received if name in new.received):
+        before, after = old.received[name], new.received[name]
+        if any(ANY in slot.shape.options for each in (before, after) if (slot := each.shape.slots.get("result"))):
+            continue
+        forwards, backwards = _differences(before, after), _differences(after, before)
+        added = {str(each.place) for each in backwards if each.effect is Effect.UNLISTED}
+        places = {str(each.place) for each in backwards if each.effect is Effect.REJECTS}
+        places |= {str(each.place) for each in forwards if each.effect is Effect.MISREADS or str(each.place) in added}
+        if places:
+            yield (
+                f"Released clients may misread {name}, because {', '.join(sorted(places))} changes or is "
+                "removed. Update them first."
+            )
+
+
+class _Shapes:
+    """Compares the shapes in one kind or handler; see `Declared.retired`."""
+
+    def __init__(self, retired: Mapping[str, Shape] | None, *, is_kind: bool) -> None:
+        self._retired = retired
+        self._is_kind = is_kind
+
+    def compare(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        forms = {old.form, new.form}
+        if "union" in forms:
+            yield from self._options(old, new, place)
+            return
+        yield from compare_limits(old, new, place)
+        if forms <= {"choice", "flags"}:
+            yield from compare_members(old, new, place)
+        if forms == {"record"}:
+            yield from self._records(old, new, place)
+        elif forms == {"map"}:
+            yield from self.compare(old.items[0], new.items[0], _into(place, Keys(old.items[0])))
+            yield from self.compare(old.items[1], new.items[1], _into(place, EACH))
+        elif forms <= _SEQUENCES:
+            yield from self._sequences(old, new, place)
+        elif forms == {"reference"}:
+            if old.labels and new.labels and set(old.labels).isdisjoint(new.labels):
+                yield replace(_retyped(old, new, place), effect=Effect.MISREADS, affects=bool)
+        elif not is_wider(old, new):
+            yield _retyped(old, new, place)
+            yield from self._reshaped(old, new, place)
+
+    def _reshaped(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        """Find what is lost or misread even in the values that fit another form."""
+        item = old.items[1] if old.form == "map" else ANY
+        if (old.form, new.form) == ("record", "map"):
+            for name, slot in old.slots.items():
+                yield from self.compare(slot.shape, new.items[1], _into(place, name))
+        elif new.form == "record" and dict in old.classes:
+            yield replace(
+                _retyped(old, new, place),
+                effect=Effect.MISREADS,
+                affects=lambda value: isinstance(value, dict) and not value.keys() <= new.slots.keys(),
+            )
+            for name, slot in new.slots.items():
+                yield from self.compare(item, slot.shape, _into(place, name))
+        elif old.form == "any" and new.form in (*_SEQUENCES, "map"):
+            untyped = Shape("map", items=(ANY, ANY)) if new.form == "map" else Shape("list", items=(ANY,))
+            yield from self.compare(untyped, new, place)
+
+    def _options(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        for option in old.options:
+            here = replace(place, old=(*place.old, Option(old, option))) if old is not option else place
+            candidates = [each for each in new.options if each.classes & option.classes]
+            if not candidates:
+                yield _retyped(old, new, here)
+                continue
+            successor = max(candidates, key=lambda each: _likeness(option, each))
+            rivals = [each for each in candidates if each is not successor and not _are_distinct(option, each)]
+            if new is not successor:
+                here = replace(here, new=(*here.new, Option(new, successor)))
+            yield from self.compare(option, successor, here)
+            if rivals and old != new and option.form != "any":
+                yield _reassigned(option, successor, new, replace(here, new=place.new))
+
+    def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        retyped = _retyped(old, new, place)
+        if new.form == "set" != old.form:
+            change = f"{retyped.change}, which loses duplicates"
+            yield replace(retyped, effect=Effect.MISREADS, change=change, affects=_has_duplicates)
+        if new.form == "tuple" and (old.form, len(old.items)) != ("tuple", len(new.items)):
+            yield replace(retyped, change=f"{place} now needs {len(new.items)} items")
+        moves = [(at, new.labels.index(label)) for at, label in enumerate(old.labels) if label in new.labels]
+        if any(at != to for at, to in moves):
+            yield Difference(
+                Effect.MISREADS,
+                place,
+                f"the fields of {new} change places",
+                f"keep the order {', '.join(old.labels)}",
+                lambda value: any(values_at(value, (at,)) != values_at(value, (to,)) for at, to in moves),
+            )
+        lengths = [len(each.items) for each in (old, new) if each.form == "tuple"]
+        for at in range(min(lengths, default=1)):
+            items = (each.items[at if each.form == "tuple" else 0] for each in (old, new))
+            yield from self.compare(next(items), next(items), _into(place, at if lengths else EACH))
+
+    def _records(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        place = replace(place, owner=new.name, schema=0 if place.new else place.schema)
+        filled = {new.slots[name].name: slot for name, slot in old.declared.items() if name in new.slots}
+        added = {name: slot for name, slot in new.declared.items() if name not in filled}
+        for stored, slot in old.slots.items():
+            here = replace(place, member=stored)
+            if not slot.name:
+                continue
+            if stored not in new.slots:
+                candidates = {name: each for name, each in added.items() if old.slots.get(name, each).name}
+                yield from self._removed(slot, candidates, here)
+            elif slot.name in new.slots and new.slots[slot.name].name != new.slots[stored].name:
+                yield _forgotten(slot, here)
+            else:
+                yield from self._kept(slot, new.slots[stored], here)
+        for name, slot in new.declared.items():
+            here = replace(place, member=name)
+            if slot.is_required and not (name in filled and filled[name].is_required):
+                yield _required(here, [stored for stored, each in new.slots.items() if each.name == name])
+        for stored, slot in new.slots.items():
+            here = replace(_into(place, stored), new=(*place.new, slot.name), member=stored)
+            if slot.name and not old.slots.get(stored, Slot("", ANY)).name and (former := self._former(here)):
+                yield from self.compare(former, slot.shape, here)
+
+    def _former(self, place: Place) -> Shape | None:
+        """Return the shape in which an earlier version may have left a member that is now declared."""
+        if self._retired is None:
+            return ANY
+        may_have_moved = any(path.rpartition(".")[2] == place.member for path in self._retired)
+        return self._retired.get(dotted(place.old), ANY if may_have_moved else None)
+
+    def _kept(self, old: Slot, new: Slot, place: Place) -> Iterator[Difference]:
+        stored = place.member
+        is_new = (old.name, old.conversions) != (new.name, new.conversions)
+        if is_new and new.is_one_way and (new.name or old.is_required):
+            option = f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}' if new.name else f'dropped={{"{stored}": VALUE}}'
+            yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
+        if not new.name:
+            yield Difference(Effect.MIGRATES, place, f"{place} is dropped", removed=old.shape)
+            return
+        if new.name not in (stored, old.name):
+            change = f"{place} is renamed to {new.name}, which has a value too"
+            yield Difference(Effect.COLLIDES, place, change, "choose another name", _holds(stored, ""))
+        converts = place.is_converted or bool(new.conversions)
+        inner = replace(_into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts)
+        if is_new and stored == new.name:
+            change = f"{place} is not converted where an old value has the new type too"
+            remedy = "rename it in the same call of plugin.migrate"
+            yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles)
+        elif is_new or GAME_CODE in new.conversions or (new.conversions and old.shape != new.shape):
+            yield Difference(Effect.MIGRATES, inner, f"{place} is migrated")
+        if stored == new.name or not (is_new and new.conversions):
+            for each in self.compare(old.shape, new.shape, inner):
+                if not (is_new and new.conversions and each.effect is not Effect.MISREADS):
+                    yield each
+
+    def _removed(self, slot: Slot, added: Mapping[str, Slot], place: Place) -> Iterator[Difference]:
+        name = place.member
+        if slot.name != name:
+            yield _forgotten(slot, place)
+            return
+        similar = [each for each in added if added[each].shape.classes & slot.shape.classes - {type(None)}]
+        # An object keeps an undeclared value. An argument is gone for good, so any new one is suspected.
+        successors = similar if similar or self._is_kind else list(added)
+        successors.sort(key=lambda each: added[each].shape != slot.shape)
+        remedy = place.migration(f'dropped=["{name}"]')
+        if not successors:
+            yield Difference(Effect.HIDES, place, f"{place} is removed", remedy, _holds(name, ""), slot.shape)
+            return
+        default = slot.default if all(added[each].default == slot.default for each in successors) else ""
+        yield Difference(
+            Effect.LOSES,
+            place,
+            f"{place} is removed while {successors[0]} is new",
+            place.migration(f'renamed={{"{name}": "{successors[0]}"}}') + f', or dropped=["{name}"] if they are unrelated',
+            _holds(name, default),
+            slot.shape,
+            tuple(successors),
+        )
+        for successor in successors if place.is_converted else ():  # a kind's migration may move it there
+            moved = replace(_into(place, name), new=(*place.new, successor), member=successor)
+            yield from self.compare(slot.shape, added[successor].shape, moved)
+
+
+def _into(place: Place, step: str | int | Keys) -> Place:
+    return replace(place, old=(*place.old, step), new=(*place.new, step))
+
+
+def _holds(name: str, default: str) -> Callable[[Any], bool]:
+    return lambda record: isinstance(record, dict) and name in record and repr(record[name]) != default
+
+
+def _has_duplicates(items: Any) -> bool:
+    return isinstance(items, list) and len(plain_set(items)) < len(items)
+
+
+def _likeness(old: Shape, new: Shape) -> tuple[int, ...]:
+    common = len(old.slots.keys() & new.slots) + len(old.members.keys() & new.members)
+    return old == new, (old.form, old.name) == (new.form, new.name), not _are_distinct(old, new), old.form == new.form, common
+
+
+def _are_distinct(old: Shape, new: Shape) -> bool:
+    """Whether no value of one can be taken for the other, as with records that have a `Literal` as a tag."""
+    if old.form == new.form == "choice":
+        return old.members.keys().isdisjoint(new.members)
+    common = [name for name in old.declared if name in new.slots]
+    return any(_are_distinct(old.slots[name].shape, new.slots[name].shape) for name in common)
+
+
+def _retyped(old: Shape, new: Shape, place: Place) -> Difference:
+    is_simple = {str(old), str(new)} <= {"str", "int", "float"} and place.new[-1:] == (place.member,)
+    functions = f"{new}, {old}" if is_simple else "FUNCTION, FUNCTION_BACK"
+    return Difference(
+        Effect.REJECTS,
+        place,
+        f"{place} changes from {old} to {new}",
+        place.migration(f'converted={{"{place.member}": ({functions})}}'),
+        lambda value: not new.resembles(value) or (bool(new.name) and not new.slots and not new.members),
+    )
+
+
+def _required(place: Place, stored_names: list[str]) -> Difference:
+    return Difference(
+        Effect.REJECTS,
+        place,
+        f"{place} is now required",
+        "give it a default",
+        lambda record: isinstance(record, dict) and record.keys().isdisjoint(stored_names),
+    )
+
+
+def _forgotten(slot: Slot, place: Place) -> Difference:
+    return Difference(
+        Effect.LOSES,
+        place,
+        f"{place} is no longer read as {slot.name}",
+        place.migration(f'renamed={{"{place.member}": "{slot.name}"}}') + ", and keep that in all later versions",
+        _holds(place.member, ""),
+    )
+
+
+def _reassigned(option: Shape, successor: Shape, union: Shape, place: Place) -> Difference:
+    return Difference(
+        Effect.MISREADS,
+        place,
+        f"a {option} in {place} is read as another option of {union}",
+        'make the options differ, for example by a field such as kind: Literal["sword"]',
+        lambda value: (read := union.option_of(value)) is not None and read.name != successor.name,
+    )

@@ -1,0 +1,272 @@
+"""`Declarations`: the types of all that a version of the plugins stores, accepts and sends."""
+
+from __future__ import annotations
+
+from connserver.protocol.objects import Object
+from partition.objects.kinds import REQUIRED
+import typing
+import zlib
+from collections.abc import Iterable, Mapping
+from enum import Enum
+from types import UnionType
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from connserver.limits import OBJECT_BYTES
+from connserver.plugin.migrations import DeclaredMigration
+from connserver.plugin.results import Reply, Result
+from connserver.protocol.annotations import (
+    NO_DEFAULT,
+    Boundable,
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Primitive,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    read_annotation,
+)
+from connserver.protocol.introspection import is_built_in
+from connserver.protocol.plain_values import to_plain
+from connserver.protocol.records import pack_record
+from partition.callbacks.arguments import Signature
+from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
+from partition.objects.former_forms import FormerForms, Step, enum_of, stored_values
+from partition.objects.kinds import Field, Kind
+from partition.objects.translators import Translators
+from partition.versions.compatibility.shapes import ANY, Shape, Slot
+
+GAME_CODE: Final = "a function of the game"
+"""In `Slot.conversions`: a function that may have changed since the previous version."""
+
+MAX_STORED_BYTES: Final = OBJECT_BYTES // 2
+
+
+class Declared(Struct, frozen=True, omit_defaults=True):
+    """A kind's fields, a handler's arguments, or what clients receive, as the slots of a record.
+
+    * `schema`, `transients`: those of a kind.
+    * `targets`: the kinds on which a handler runs.
+    * `is_open`: it accepts other arguments too.
+    * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
+      they are unknown.
+    """
+
+    plugin: str
+    shape: Shape
+    schema: int = 0
+    transients: tuple[str, ...] = ()
+    targets: tuple[str, ...] = ()
+    is_open: bool = False
+    retired: dict[str, Shape] | None = {}
+    is_running: bool = True
+
+
+class Declarations(Struct, frozen=True, omit_defaults=True):
+    """Kinds and handlers by their stored names, and what clients send and receive.
+
+    `migrations` describes the type migrations that the plugins declare.
+    """
+
+    kinds: dict[str, Declared] = {}
+    handlers: dict[str, Declared] = {}
+    sent: dict[str, Declared] = {}
+    received: dict[str, Declared] = {}
+    user_kind: str = ""
+    migrations: tuple[str, ...] = ()
+    plugins: tuple[str, ...] = ()
+
+    def packed(self) -> bytes:
+        """Return what a group remembers for later changes, or nothing if that is too large."""
+        data = zlib.compress(pack_record(replace(self, sent={}, received={})))
+        return data if len(data) <= MAX_STORED_BYTES else b""
+
+    @staticmethod
+    def unpack(data: bytes) -> Declarations:
+        """Reverse `packed`."""
+        return msgspec.msgpack.decode(zlib.decompress(data), type=Declarations) if data else Declarations()
+
+    def with_history(self, remembered: Declarations) -> Declarations:
+        """Add what earlier versions have declared, because values outlive their declarations."""
+        return replace(
+            self,
+            kinds=_with_history(self.kinds, remembered.kinds),
+            handlers=_with_history(self.handlers, remembered.handlers),
+        )
+
+
+def _with_history(running: Mapping[str, Declared], earlier: Mapping[str, Declared]) -> dict[str, Declared]:
+    return {name: replace(each, is_running=False) for name, each in earlier.items()} | {
+        name: replace(each, retired=earlier[name].retired if name in earlier else None)
+        for name, each in running.items()
+    }
+
+
+def stored_handlers(table: PluginTable) -> dict[str, Method | DurableFunction]:
+    """Return all handlers that pending work can name."""
+    jobs = {name: each for name, each in table.backgrounds.items() if isinstance(each, DurableFunction)}
+    return {**table.all_called(), **jobs}
+
+
+def declarations_of(table: PluginTable) -> Declarations:
+    """Describe these plugins."""
+    kinds = [kind for kind in table.kinds.by_name.values() if kind.plugin]
+    methods, forms = table.client_handlers(), table.former_forms.values()
+    received = {
+        f"the kind {kind.name}": _Describer(table, kind.plugin, "received").visible_fields(kind) for kind in kinds
+    }
+    for name, each in methods.items():
+        received[f"the reply of {name}"] = _Describer(table, each.plugin, "received").reply(each.signature)
+    own = [str(migration) for each in forms for listed in each.own.values() for migration in listed]
+    return Declarations(
+        {kind.name: _Describer(table, kind.plugin, "field").kind(kind) for kind in kinds},
+        {
+            name: _Describer(table, each.plugin, "argument").handler(each.signature)
+            for name, each in stored_handlers(table).items()
+        },
+        {name: _Describer(table, each.plugin, "sent").request(each) for name, each in methods.items()},
+        received,
+        table.user_kind,
+        tuple(own),
+        tuple(table.plugins),
+    )
+
+
+class _Describer:
+    """Makes the shapes for one `use` of a plugin's types, which decides the migrations and limits."""
+
+    def __init__(
+        self, table: PluginTable, plugin: str, use: typing.Literal["field", "argument", "sent", "received"]
+    ) -> None:
+        self._table = table
+        self._plugin = plugin
+        self._use = use
+        self._forms = table.former_forms.get(plugin) or FormerForms()
+        self._translators = Translators(self._forms, from_client=use == "sent")
+
+    def kind(self, kind: Kind) -> Declared:
+        steps = [step for step in kind.up.values() if isinstance(step, DeclaredMigration)]
+        dropped = {path: Slot("", ANY) for step in steps for path in step.dropped if "." not in path}
+        shape = Shape("record", kind.cls.__name__, slots=dropped | self._fields(kind.fields.values()))
+        return Declared(self._plugin, shape, kind.schema, kind.transients)
+
+    def visible_fields(self, kind: Kind) -> Declared:
+        entity = self._table.entities.get(kind.cls)
+        names = (*entity.public, *entity.private) if entity else ()
+        fields = (each for each in kind.fields.values() if each.shared or each.name in names)
+        return Declared(self._plugin, Shape("record", kind.cls.__name__, slots=self._fields(fields)))
+
+    def _fields(self, fields: Iterable[Field]) -> dict[str, Slot]:
+        return {
+            each.name: self._slot(Member(each.name, each.declared, default=NO_DEFAULT if each.default is REQUIRED else each.default))
+            for each in fields
+        }
+
+    def handler(self, signature: Signature) -> Declared:
+        targets = self._table.kinds.names_of(signature.me) if signature.me else ()
+        return Declared(self._plugin, self.shape(signature.record), targets=targets, is_open=signature.rest)
+
+    def request(self, method: Method) -> Declared:
+        """The matchmaking fields of a join are not translated."""
+        declared, room = self.handler(method.signature), self._table.rooms.get(method.room)
+        plain = _Describer(self._table, "", "sent")
+        by = {each.name: plain._slot(each.member) for each in room.by} if room and method is room.join else {}
+        return replace(declared, shape=replace(declared.shape, slots=declared.shape.slots | by), targets=())
+
+    def reply(self, signature: Signature) -> Declared:
+        slot = Slot("result", self.shape(signature.returns))
+        return Declared(self._plugin, Shape("record", signature.function, slots={"result": slot}))
+
+    def shape(self, type_: Type) -> Shape:
+        if isinstance(type_, OneOf):
+            return Shape("union", items=tuple(each for option in type_.options for each in self.shape(option).options))
+        if isinstance(type_, Unknown):  # only a return type can be
+            is_deferred = typing.get_origin(type_.annotation) in (Reply, Result)
+            return self._promised(type_.annotation) if is_deferred else ANY
+        return replace(self._unlimited(type_), limits=self._limits(type_))
+
+    def _promised(self, reply: Any) -> Shape:
+        try:
+            return self.shape(read_annotation(typing.get_args(reply)[0]))
+        except Exception:  # loading the plugin has not evaluated the members of that type
+            return ANY
+
+    def _unlimited(self, type_: Boundable) -> Shape:
+        match type_:
+            case Choice() | Primitive():
+                return self._scalar(type_)
+            case ListOf(item) | TupleOf((item,), repeats=True):
+                return Shape("set" if type_.cls in (set, frozenset) else "list", items=(self.shape(item),))
+            case TupleOf(items):
+                labels = getattr(type_.cls, "_fields", ())
+                return Shape("tuple", type_.cls.__name__ if labels else "", tuple(map(self.shape, items)), labels)
+            case MapOf(item, key):
+                return Shape("map", items=(self.shape(key or Primitive("text")), self.shape(item)))
+        assert isinstance(type_, Record)
+        return self._record(type_)
+
+    def _scalar(self, type_: Choice | Primitive) -> Shape:
+        cls = enum_of(type_)
+        if isinstance(type_, Choice):
+            names = [each.name if isinstance(each, Enum) else "" for each in type_.members or type_.values]
+            primitives = tuple(self.shape(read_annotation(each)) for each in dict.fromkeys(map(type, type_.values)))
+            shape = Shape("choice", items=primitives, members=dict(zip(map(repr, type_.values), names, strict=True)))
+        elif cls is not None:
+            shape = Shape("flags", members={repr(bit): name for bit, name in stored_values(cls).items()})
+        else:
+            return Shape(type_.name, type_.cls.__name__ if type_.cls else "", labels=self._kinds(type_.targets))
+        if cls is None:
+            return shape
+        former = {repr(old): name for old, name in self._translators.members(cls).items()}
+        aliases = tuple(f"{alias}={each.name}" for alias, each in cls.__members__.items() if alias != each.name)
+        return replace(shape, name=cls.__name__, former=former, labels=aliases)
+
+    def _kinds(self, targets: Iterable[Any]) -> tuple[str, ...]:
+        names: list[str] = []
+        for target in targets:
+            if typing.get_origin(target) in (typing.Union, UnionType):
+                names += self._kinds(typing.get_args(target))
+            elif isinstance(target, type) and issubclass(target, Object) and target is not Object:
+                names += self._table.kinds.names_of(target)
+        return tuple(sorted(names))
+
+    def _record(self, record: Record) -> Shape:
+        slots = {member.name: self._slot(member) for member in record.members}
+        if self._use != "received":
+            for name in self._forms.restored(record):
+                slots[name] = replace(slots[name], is_required=False)
+            slots |= {
+                stored: self._routed(slots.get(route[-1].new, Slot("", ANY)), route)
+                for stored, route in self._translators.routes(record).items()
+            }
+        return Shape("record", record.name, slots=slots)
+
+    def _routed(self, slot: Slot, route: list[Step]) -> Slot:
+        functions = [step.convert for step in route if step.convert]
+        names = tuple(each.__name__ if is_built_in(each) else GAME_CODE for each in functions)
+        return replace(slot, conversions=names, is_one_way=route[-1].is_one_way)
+
+    def _slot(self, member: Member) -> Slot:
+        default = "" if member.default is NO_DEFAULT else repr(to_plain(member.default))
+        is_sent = not member.is_optional or member.factory is not None
+        is_required = is_sent if self._use == "received" else member.is_required
+        return Slot(member.name, self.shape(member.type), is_required, default)
+
+    def _limits(self, type_: Boundable) -> tuple[str, ...]:
+        limits = [each.requirement for each in type_.constraints if each.test]
+        if (bounds := type_.bounds) and self._use != "field":
+            words = {
+                "be at least": bounds.min,
+                "be at most": bounds.max,
+                "have a length of at least": bounds.min_length,
+                "have a length of at most": bounds.max_length,
+            }
+            limits += [f"{word} {limit}" for word, limit in words.items() if limit is not None]
+        return tuple(limits)

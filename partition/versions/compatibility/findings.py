@@ -1,0 +1,77 @@
+"""`Findings`: counts the objects and the pending work that a scan finds harmed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from connserver.plugin.impacts import MAX_AFFECTED, Impact
+from connserver.protocol.ids import format_oid
+from connserver.protocol.objects import copied
+from connserver.protocol.plain_values import to_plain
+from partition.objects.former_forms import FormerForms
+from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect
+from partition.versions.compatibility.shapes import values_at
+
+
+class Findings:
+    """Its impacts name objects by ID; `GroupValues.with_names` replaces those with players' names."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[Impact] = Counter()
+        self._examples: dict[Impact, str] = {}
+        self._affected: defaultdict[Impact, dict[str, None]] = defaultdict(dict)
+
+    def add(self, text: str, noun: str, oid: int, detail: str = "", *, harms: bool = True) -> None:
+        """Count a value of the object `oid`. `detail` follows that object's name in the example."""
+        key = Impact(text, noun, 0, harms=harms)
+        self._counts[key] += 1
+        if harms and oid and len(self._affected[key]) < MAX_AFFECTED:
+            self._examples.setdefault(key, detail)
+            self._affected[key][format_oid(oid)] = None
+
+    def impacts(self) -> list[Impact]:
+        """Return what has been counted."""
+        return [
+            replace(key, count=count, example=self._examples.get(key, ""), affected=tuple(self._affected[key]))
+            for key, count in self._counts.items()
+        ]
+
+
+def sentence(difference: Difference, consequence: str) -> str:
+    """Describe a harm. `consequence` has a `{}` for its count."""
+    return f"{difference.change}, {consequence}. To prevent that, {difference.remedy}."
+
+
+def cause_of_failure(differences: Iterable[Difference], before: Any, after: Any) -> Difference | None:
+    """Return the difference that best explains why the new version rejects a value."""
+    causes = (each for each in differences if each.effect in HARMFUL and each.is_in(before, after))
+    return min(causes, key=lambda each: HARMFUL.index(each.effect), default=None)
+
+
+def silent_changes(
+    differences: Iterable[Difference], before: Any, after: Any, forms: FormerForms | None
+) -> Iterator[Difference]:
+    """Yield the differences that change the meaning of a value which the new version accepts."""
+    for each in differences:
+        if each.effect in (*SILENT, Effect.COLLIDES) and each.is_in(before, after):
+            yield each
+        if each.effect is Effect.CONVERTS and forms and _is_ambiguous(each, after, forms):
+            yield each
+
+
+def _is_ambiguous(difference: Difference, after: Any, forms: FormerForms) -> bool:
+    """Whether a value has both the old and the new type, and the conversion would change it."""
+    place = difference.place
+    conversions = [each.converted.get(place.member) for each in forms.own.get(place.owner, ())]
+    for convert, _ in [*filter(None, conversions)][-1:]:
+        for value in filter(difference.affects, values_at(after, place.new)):
+            with suppress(Exception):  # it is not written for values that need no conversion
+                if value is not None and to_plain(convert(copied(value))) != value:
+                    return True
+    return False

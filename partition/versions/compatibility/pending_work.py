@@ -1,0 +1,175 @@
+"""Tests timers, calls, jobs and awaited results with the new version's handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgpack
+
+from connserver.cluster.messages import Image
+from connserver.errors import ClientError
+from connserver.plugin.impacts import Impact
+from connserver.plugin.results import Result
+from connserver.storage.outbox_state import OUTBOX_MESSAGE
+from partition.callbacks.arguments import RESULT
+from partition.callbacks.key_scopes import STORED_ANSWER
+from partition.callbacks.plugin_table import PluginTable, is_client_call
+from partition.features.background.jobs import Job
+from partition.features.scheduling.sweeps import StoredSweep
+from partition.features.sessions.session import StoredSession
+from partition.kernel.calls import Continuation
+from partition.kernel.loans import StoredLoan
+from partition.kernel.work import Waiter
+from partition.objects.kinds import TIMER
+from partition.objects.stored_form import readable
+from partition.versions.compatibility.declarations import Declarations, stored_handlers
+from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect
+from partition.versions.compatibility.findings import Findings, cause_of_failure, sentence, silent_changes
+from partition.versions.compatibility.shapes import ANY
+
+NOUNS: Final = {
+    TIMER: "timer",
+    Job.KIND: "job",
+    Continuation.KIND: "pending call",
+    Waiter.KIND: "pending call",
+    OUTBOX_MESSAGE: "cross-group call",
+    STORED_ANSWER: "unfinished HTTP request",
+    StoredSweep.KIND: "unfinished `ctx.each` call",
+    StoredLoan.KIND: "loan",
+    StoredSession.KIND: "bot",
+}
+"""The system objects that can name a handler."""
+
+OPERATIONS: Final = {Waiter.KIND: "operation", OUTBOX_MESSAGE: "body"}
+"""The fields that hold a packed operation."""
+
+_GAME_VALUES: Final = frozenset({"arguments", "fields", "value", "message"})
+
+
+def records_in(image: Image) -> Iterator[dict[str, Any]]:
+    """Yield a system object's own record, and those nested in it.
+
+    Going by structure finds a call or timer in whichever operation carries it, such as an entity's handover.
+    """
+    pending: list[Any] = [fields for _, fields in readable([image])]
+    if pending and image.kind in OPERATIONS:
+        with suppress(ValueError, KeyError):  # the running version discards a damaged operation too
+            pending = [msgpack.unpackb(pending[0][OPERATIONS[image.kind]], strict_map_key=False)]
+    while pending:
+        if isinstance(value := pending.pop(), dict):
+            yield value
+            pending += (each for name, each in value.items() if name not in _GAME_VALUES)
+        elif isinstance(value, list):
+            pending += value
+
+
+class WorkScan:
+    """`differences` has the handlers of the changed plugins that both versions declare."""
+
+    def __init__(
+        self,
+        table: PluginTable,
+        old: Declarations,
+        new: Declarations,
+        differences: Mapping[str, list[Difference]],
+        findings: Findings,
+    ) -> None:
+        self._table = table
+        self._old = old.handlers
+        self._handlers = stored_handlers(table)
+        self._findings = findings
+        running = {name for name, each in old.handlers.items() if each.is_running}
+        self._removed = running - new.handlers.keys()
+        # A retired member beside a new one looks like a rename; see `without_unknown_members`.
+        self._differences = {
+            name: each
+            for name, each in differences.items()
+            if each or (old.handlers[name].retired and old.handlers[name].shape != new.handlers[name].shape)
+        }
+        # A new plugin, or a rename with a mistyped old name, can leave work stranded that it should rescue.
+        extended = {new.handlers[name].plugin for name in new.handlers.keys() - running}
+        self._rechecked = extended & table.with_renames | set(table.plugins) - set(old.plugins)
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether any pending work can be affected."""
+        return bool(self._removed or self._differences or self._rechecked)
+
+    def test(self, kind: str, record: dict[str, Any]) -> None:
+        """Test one of the `records_in` a system object of this kind."""
+        noun, arguments = NOUNS[kind], record.get("arguments")
+        if kind == StoredSession.KIND:
+            names = set(record.get("hears", {}).values())
+        elif isinstance(arguments, dict) or kind == StoredLoan.KIND:
+            names = {record.get("method"), record.get("function"), kind != Job.KIND and record.get("then")}
+        else:
+            return
+        oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
+        for name in (each for each in names if isinstance(each, str) and record.get("op") != "room.call"):
+            if name in self._differences and arguments is not None and not is_client_call(name):
+                for text in dict.fromkeys(self._problems(name, arguments, record)):
+                    self._findings.add(text, noun, oid)
+            elif name in self._removed or (name not in self._handlers and name.partition(".")[0] in self._rechecked):
+                harms = arguments is not None and self._is_stranded(name)
+                self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
+
+    def _is_stranded(self, name: str) -> bool:
+        """A client gets an error instead, and detaching a plugin is meant to suspend its work."""
+        return name in self._removed and self._old[name].plugin in self._table.plugins and not is_client_call(name)
+
+    def _problems(self, name: str, arguments: dict[str, Any], record: dict[str, Any]) -> Iterator[str]:
+        """No message quotes an argument, because operators must not see those."""
+        handler, differences = self._handlers[name], self._differences[name]
+        signature, after = handler.signature, arguments
+        awaited = self._old[name].shape.slots.get(RESULT)
+        try:
+            after = signature.translated(arguments)
+            signature.bind_internal(after, Result(None) if awaited else None)
+        except ClientError:
+            cause = cause_of_failure(differences, arguments, after)
+            yield (
+                sentence(cause, f"so {name} cannot run {{}}")
+                if cause
+                else f"{name} cannot read the arguments of {{}}. To prevent that, declare what is renamed or "
+                "dropped with plugin.migrate, and let each conversion accept all old values."
+            )
+            return
+        for each in silent_changes(differences, arguments, after, self._table.former_forms.get(handler.plugin)):
+            yield sentence(each, f"which changes {{}} of {name}")
+        if awaited is not None and awaited.shape != ANY:
+            yield from self._problems_of_result(name, record.get("parked"))
+
+    def _problems_of_result(self, name: str, parked: dict[str, Any] | None) -> Iterator[str]:
+        """Only a parked `then` has its result. Any other may yet get any value of the old type."""
+        signature = self._handlers[name].signature
+        possible: tuple[Effect, ...] = HARMFUL
+        if parked is not None and signature.result is not None:
+            try:
+                if not parked.get("error"):
+                    signature.decode_result(parked.get("value"))
+                possible = SILENT
+            except ValueError:
+                yield f"{name} cannot read the result of {{}}. To prevent that, add or correct a migration."
+        for each in self._differences[name]:
+            if each.place.old[:1] == (RESULT,) and each.effect in possible:
+                yield sentence(each, f"which may affect the results of {{}} that {name} awaits")
+
+    def _describe_removal(self, name: str) -> str:
+        text = f"Removing {name.rpartition('/')[2]} leaves {{}} without a handler."
+        plugin, _, method = name.partition(".")
+        if is_client_call(name):
+            return f"{text} To let them run, keep the method until `cs-cluster status` lists no waits."
+        if plugin in self._table.plugins:
+            return f'{text} If you renamed it, add plugin.migrate(methods={{"{method}": "NEW NAME"}}).'
+        return text
+
+    def canary_impacts(self) -> Iterator[Impact]:
+        """Yield what happens to the calls that groups with the running version will go on sending."""
+        for name, differences in self._differences.items():
+            for each in differences:
+                if each.effect in HARMFUL and not is_client_call(name):
+                    is_silent = each.effect in SILENT
+                    consequence = f"so calls of {name} from the other groups may {'change' if is_silent else 'fail'}"
+                    yield Impact(sentence(each, consequence), "call", 1, harms=is_silent)

@@ -1,0 +1,215 @@
+"""`Scan`: tests the values that a plugin change puts at risk, in a process that has the new version."""
+
+from __future__ import annotations
+
+from connserver.world.entity import SERVER_FIELDS
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from connserver.cluster.messages import Image
+from connserver.plugin.impacts import Impact, totals
+from connserver.plugin.invisible_fields import InvisibleField
+from connserver.plugin.reset_fields import ResetField, distinct
+from partition.callbacks.plugin_table import PluginTable
+from partition.objects.kinds import USER
+from partition.versions.compatibility.comparison import compare
+from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
+from partition.versions.compatibility.differences import Difference, Effect
+from partition.versions.compatibility.findings import Findings
+from partition.versions.compatibility.objects import KindScan
+from partition.versions.compatibility.pending_work import NOUNS, OPERATIONS, WorkScan, records_in
+from partition.versions.compatibility.resets import LiveValues
+from partition.versions.compatibility.shapes import ANY, Shape, dotted
+
+
+class Item(Struct, frozen=True, array_like=True, gc=False):
+    """An object or a system object to test."""
+
+    image: Image
+    live: LiveValues | None = None
+
+
+class Scope(Struct, frozen=True):
+    """What a scan must read: these kinds, in all schemas or the listed ones, some with transient fields."""
+
+    kinds: dict[str, list[int] | None] = {}
+    with_transients: frozenset[str] = frozenset()
+
+    def includes(self, kind: str, schema: int) -> bool:
+        """Whether it has the objects of this kind and schema."""
+        schemas = self.kinds.get(kind, ())
+        return schemas is None or schema in schemas
+
+
+class Verdict(Struct, frozen=True):
+    """The result of a scan. `declarations` is what the group remembers if it makes the change."""
+
+    impacts: list[Impact] = []
+    dropped: list[Impact] = []
+    invisible: list[InvisibleField] = []
+    resets: list[ResetField] = []
+    warnings: list[str] = []
+    client_breaks: list[str] = []
+    canary_impacts: list[Impact] = []
+    has_new_migrations: bool = False
+    declarations: bytes = b""
+
+
+class Scan:
+    """Compares the plugins of `table` with the `old` ones, and tests the items of its `scope`.
+
+    `counts` has a group's objects by kind and schema. `plugin` names the one that changes, or is "" for all.
+    Raises PluginLoadError if a schema has no migration.
+    """
+
+    def __init__(
+        self, old: Declarations, table: PluginTable, counts: Mapping[str, Mapping[int, int]], plugin: str = ""
+    ) -> None:
+        table.refuse_schemas({kind: set(schemas) for kind, schemas in counts.items()})
+        self._table, self._counts, self._plugin = table, counts, plugin
+        new = self._new = declarations_of(table)
+        unknown = {
+            name: Declared(each.plugin, Shape("record"), each.schema, retired=None, is_running=False)
+            for name, each in new.kinds.items()
+            if name not in old.kinds and self._count(name)
+        }
+        old = self._old = replace(old, kinds=old.kinds | unknown)
+        self._comparison = compare(self._changing(old), new)
+        self._findings = Findings()
+        self._kinds = {name: self._scan_of(name, each) for name, each in self._comparison.kinds.items()}
+        self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings)
+        self._replaced = dict(self._replaced_kinds())
+        self.scope = self._scope()
+
+    def _changing(self, old: Declarations) -> Declarations:
+        def select(section: dict[str, Declared]) -> dict[str, Declared]:
+            return {name: each for name, each in section.items() if self._plugin in ("", each.plugin) or not each.is_running}
+
+        sent = {name: each for name, each in select(old.sent).items() if each.plugin in self._table.plugins}
+        return Declarations(select(old.kinds), select(old.handlers), sent, select(old.received))
+
+    def _count(self, kind: str) -> int:
+        return sum(self._counts.get(kind, {}).values())
+
+    def _scan_of(self, name: str, differences: list[Difference]) -> KindScan:
+        kind, counts = self._table.kinds.by_name[name], Counter(self._counts.get(name, {}))
+        counts[kind.schema] += self._count(USER) if name == self._table.user_kind else 0
+        forms = self._table.former_forms.get(kind.plugin)
+        return KindScan(kind, self._old.kinds[name], differences, counts, forms, self._findings)
+
+    def _removed_kinds(self) -> dict[str, Declared]:
+        return {
+            name: each
+            for name, each in self._old.kinds.items()
+            if each.is_running and name not in self._new.kinds and each.plugin in self._table.plugins
+        }
+
+    def _replaced_kinds(self) -> Iterator[tuple[str, str]]:
+        """Yield each removed kind beside a new one that resembles it, with the sentence about that."""
+        old, new = self._old, self._new
+        added = [name for name in new.kinds if name not in old.kinds or not old.kinds[name].is_running]
+        for name, declared in self._removed_kinds().items():
+            for successor in added:
+                if (name, successor) == (old.user_kind, new.user_kind) or _resemble(declared, new.kinds[successor]):
+                    yield name, (
+                        f"The kind {name} is removed while {successor} is new, so the game loses {{}}. If you "
+                        f'renamed it, add plugin.migrate(kinds={{"{name}": "{successor}"}}); rooms and parts '
+                        "must keep their names."
+                    )
+                    break
+
+    def _scope(self) -> Scope:
+        kinds: dict[str, list[int] | None] = dict.fromkeys(self._replaced)
+        with_transients: set[str] = set()
+        for name, scan in self._kinds.items():
+            stored_as = self._table.kinds.stored_as(self._table.kinds.by_name[name])
+            with_transients.update(stored_as if scan.reads_transients else ())
+            if scan.reads_all:  # an entity can be on its way between two groups
+                kinds |= dict.fromkeys([*stored_as, *(OPERATIONS if self._table.worlds else ())])
+            elif scan.outdated_schemas:
+                kinds[name] = scan.outdated_schemas
+        return Scope(kinds | dict.fromkeys(NOUNS if self._work.is_needed else ()), frozenset(with_transients))
+
+    def test(self, items: Iterable[Item]) -> None:
+        """Test these items, which run the new version's migrations."""
+        for item in items:
+            if item.image.kind not in NOUNS:
+                self._test_object(item)
+                continue
+            for record in records_in(item.image):
+                self._work.test(item.image.kind, record)
+                if record.get("op") == "entity.handover" and record.get("data"):
+                    self._test_object(_entity_in(record))
+
+    def _test_object(self, item: Item) -> None:
+        image, kind = item.image, self._table.kinds.of_image(item.image)
+        if image.kind in self._replaced:
+            self._findings.add(self._replaced[image.kind], "object", image.oid)
+        elif kind is not None and kind.name in self._kinds:
+            self._kinds[kind.name].test(image, item.live)
+
+    def findings(self) -> Verdict:
+        """Return what the tested values have shown so far, without the rest of the verdict."""
+        return Verdict(
+            impacts=totals(self._findings.impacts()),
+            resets=distinct(reset for scan in self._kinds.values() for reset in scan.resets.values()),
+        )
+
+    def verdict(self) -> Verdict:
+        """Return the result, once all items of the scope have been tested."""
+        invisible = [field for scan in self._kinds.values() for field in scan.invisible_fields()]
+        for name, declared in self._removed_kinds().items():
+            if objects := self._count(name):
+                first = self._table.renamed_kinds.stored(name)
+                invisible.append(InvisibleField(name, "", objects, declared.schema, "" if first == name else first))
+        return replace(
+            self.findings(),
+            dropped=[impact for scan in self._kinds.values() for impact in scan.dropped_fields()],
+            invisible=sorted(invisible, key=lambda field: field.kind),
+            warnings=sorted(set(self._one_way_warnings())),
+            client_breaks=list(dict.fromkeys(self._comparison.client_breaks)),
+            canary_impacts=list(self._work.canary_impacts()),
+            has_new_migrations=bool(Counter(self._new.migrations) - Counter(self._old.migrations)),
+            declarations=self._remembered().packed(),
+        )
+
+    def _one_way_warnings(self) -> Iterator[str]:
+        for differences in (*self._comparison.kinds.values(), *self._comparison.handlers.values()):
+            for each in differences:
+                if each.effect is Effect.ONE_WAY:
+                    yield (
+                        f"{each.change}, so neither a rollback nor a group that has yet to switch can read "
+                        f"new values. To allow that, {each.remedy}."
+                    )
+
+    def _remembered(self) -> Declarations:
+        remembered = self._new.with_history(self._old)
+        for name, each in remembered.kinds.items():
+            scan, retired = self._kinds.get(name), each.retired
+            if retired is None and (not self._count(name) or (scan and scan.reads_all)):
+                retired = dict.fromkeys(scan.invisible if scan else (), ANY)
+            remembered.kinds[name] = _retiring(each, retired, self._comparison.kinds.get(name, ()))
+        for name, each in remembered.handlers.items():
+            remembered.handlers[name] = _retiring(each, each.retired or {}, self._comparison.handlers.get(name, ()))
+        return remembered
+
+
+def _retiring(declared: Declared, retired: dict[str, Shape] | None, differences: Iterable[Difference]) -> Declared:
+    removed = {dotted((*each.place.new, each.place.member)): each.removed for each in differences if each.removed}
+    return replace(declared, retired=None if retired is None else retired | removed)
+
+
+def _resemble(old: Declared, new: Declared) -> bool:
+    """Whether two kinds have the same class name, or share most of the game's fields."""
+    before, after = (each.shape.declared.keys() - SERVER_FIELDS for each in (old, new))
+    return old.shape.name == new.shape.name or 2 * len(before & after) > len(before)
+
+
+def _entity_in(handover: dict[str, Any]) -> Item:
+    image = Image(handover["entity"], handover["kind"], handover["schema"], handover["data"])
+    values = handover.get("transients")
+    return Item(image, LiveValues(image, handover.get("transient_schema", 0), values) if values else None)

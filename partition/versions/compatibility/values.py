@@ -1,0 +1,142 @@
+"""`GroupValues`: reads the items of a scan from a group that keeps serving.
+
+Invariant: every value that exists at the switch has been read, by `all` or else by a later `written`.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from connserver.protocol.ids import named_id
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from msgspec.structs import replace
+
+from connserver.cluster.messages import Image
+from connserver.errors import PluginLoadError
+from connserver.plugin.impacts import Impact
+from connserver.protocol.ids import parse_oid
+from connserver.protocol.packing import reusable_packer
+from connserver.storage.outbox_state import OUTBOX_MESSAGE
+from partition.callbacks.effects import Background
+from partition.kernel.calls import Continuation
+from partition.objects.conversion import image_in_schema
+from partition.objects.kinds import NAME, TRANSIENT, TRANSIENT_PART, USER
+from partition.objects.store import Store
+from partition.objects.stored_form import readable
+from partition.versions.compatibility.resets import LiveValues
+from partition.versions.compatibility.scan import Item, Scope
+
+MAX_RECENT_MESSAGES: Final = 2_000
+MAX_RECENT_MESSAGE_BYTES: Final = 8 << 10
+
+_pack = reusable_packer()
+
+
+class GroupValues:
+    """Watches a store's writes until `close`. Use it only in the thread in which handlers run.
+
+    `in_memory` returns the background work whose `then` has yet to run.
+    """
+
+    def __init__(self, store: Store, in_memory: Callable[[], Iterable[Background]] = tuple) -> None:
+        self.store = store
+        self.total = 0
+        """How many objects `all` yields, about."""
+        self._in_memory = in_memory
+        self._scope = Scope()
+        self._written: set[int] = set()
+        self._messages: deque[Image] = deque(maxlen=MAX_RECENT_MESSAGES)
+        """Those to other groups, even if they have arrived: more will be on their way during the switch."""
+        store.watch(self._on_put)
+
+    def close(self) -> None:
+        """Stop watching."""
+        self.store.watch(None)
+
+    def _on_put(self, images: Iterable[Image]) -> None:
+        scope = self._scope
+        for image in images:
+            if image.data is None:
+                self._written.discard(image.oid)
+            elif image.kind in scope.kinds or (scope.with_transients and image.kind in (TRANSIENT, TRANSIENT_PART)):
+                self._written.add(image.oid)
+            if image.kind == OUTBOX_MESSAGE and 0 < len(image.data or b"") <= MAX_RECENT_MESSAGE_BYTES:
+                self._messages.append(image)
+
+    def all(self, scope: Scope) -> Iterator[Item]:
+        """Yield the items that exist now. The store may change between two of them."""
+        self._scope = scope
+        if not scope.kinds:
+            return
+        snapshot = self.store.snapshot().where(scope.includes)
+        self.total = len(snapshot)
+        yield from map(self._item, snapshot)
+        yield from self._delivered_messages()
+        yield from self._continuations()
+
+    def written(self) -> Iterator[Item]:
+        """Yield the stored items that have changed since they were last read, until none is left."""
+        yield from self._delivered_messages()
+        while self._written:
+            image = self.store.image(self._written.pop())
+            if image is not None and image.kind in (TRANSIENT, TRANSIENT_PART):
+                self._written.update(fields["of"] for _, fields in readable([image]))
+            elif image is not None and self._scope.includes(image.kind, image.schema):
+                yield self._item(image)
+
+    def remaining(self) -> Iterator[Item]:
+        """Like `written`, with the values that are only in memory. For the moment of the switch."""
+        store = self.store
+        if self._scope.with_transients:
+            too_large = store.snapshots.too_large if store.snapshots else ()
+            self._written.update(too_large, *store.unsaved_transients.values())
+        return chain(self.written(), self._continuations())
+
+    @property
+    def awaits_write_back(self) -> bool:
+        """Whether an object in the scope is lent, so that another group may have a new value for it."""
+        return any((image := self.store.image(oid)) and image.kind in self._scope.kinds for oid in self.store.lent)
+
+    def _delivered_messages(self) -> Iterator[Item]:
+        for _ in range(len(self._messages) if OUTBOX_MESSAGE in self._scope.kinds else 0):
+            if (image := self._messages.popleft()).oid not in self.store:
+                yield Item(image)
+
+    def _continuations(self) -> Iterator[Item]:
+        for work in list(self._in_memory()) if Continuation.KIND in self._scope.kinds else ():
+            record = {"origin": work.oid, "then": work.then, "arguments": work.arguments}
+            yield Item(Image(0, Continuation.KIND, 1, _pack(record)))
+
+    def _item(self, image: Image) -> Item:
+        self.store.pack_excess()
+        transients = self.store.changed_transients(image) if image.kind in self._scope.with_transients else None
+        if transients is not None:
+            with suppress(PluginLoadError):  # the running version cannot read it either
+                current = image_in_schema(transients.kind, image) if transients.kind else image
+                return Item(image, LiveValues(current, transients.schema, _pack(transients.values)))
+        return Item(image)
+
+    def with_names(self, impact: Impact) -> Impact:
+        """Name the objects of one of a scan's impacts, and begin its example with the first."""
+        names = tuple(dict.fromkeys(map(self._name, impact.affected)))
+        return replace(impact, affected=names, example=f"{names[0]}{impact.example}") if names else impact
+
+    def _name(self, oid: str) -> str:
+        self.store.pack_excess()
+        if (image := self.store.image(parse_oid(oid))) is None:
+            return f"object {oid}"
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            if name := _decode_name(image.data or b"").name:
+                return f"{USER if image.oid == named_id(USER, name) else image.kind} {name}"
+        return f"{image.kind} {oid}"
+
+
+class _Named(msgspec.Struct):
+    name: str = msgspec.field(default="", name=NAME)
+
+
+_decode_name = msgspec.msgpack.Decoder(_Named).decode
