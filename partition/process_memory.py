@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from math import inf
 
 from connserver import system
+from connserver.protocol.introspection import clear_typing_caches
 from connserver.runtime.memory_needs import overdraft
 from partition.objects.memory import MemoryLimit
 
@@ -31,6 +32,16 @@ def ignore_core_count(loop: asyncio.AbstractEventLoop) -> None:
     system.limit_library_threads()
     system.limit_malloc_arenas(MALLOC_ARENAS)
     loop.set_default_executor(ThreadPoolExecutor(EXECUTOR_THREADS, "asyncio"))
+
+
+def free_unloaded_plugins() -> None:
+    """Collect unloaded versions. Modules have cycles, and full collections are rare in a worker.
+
+    The time for this is just after a switch, which has turned nearly all live objects back into images. The
+    collector does not visit those, nor what was frozen when the group was loaded.
+    """
+    clear_typing_caches()
+    gc.collect()
 
 
 class ProcessMemory:

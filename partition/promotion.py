@@ -108,6 +108,7 @@ class ActivePrimary(Struct, frozen=True):
         """Use these plugins from the next call on; PluginLoadError if they cannot read a stored object."""
         self.primary.group.use(new.table)
         self.background.use(new.table.backgrounds)
+        self.quarantine.plugins_changed()
         self.deadline.limit_s = new.time_limits.shortest
         _watch_routes(self.primary.group, self.delivery)
 

@@ -53,7 +53,15 @@ def hints_of(definition: Any, *, include_extras: bool = False) -> Mapping[str, A
     """Return `typing.get_type_hints` of a class or function."""
     if isinstance(definition, type) and _only_inherits(definition):
         return hints_of(definition.__base__, include_extras=include_extras)
-    return typing.get_type_hints(definition, include_extras=include_extras)
+    # All modules share one `Optional["Card"]`. Without locals, a function gets the class that it last named.
+    local_names: dict[str, Any] | None = None if isinstance(definition, type) else {}
+    return typing.get_type_hints(definition, localns=local_names, include_extras=include_extras)
+
+
+def clear_typing_caches() -> None:
+    """Make `typing` forget annotations such as `Ref[Guild]`, each of which keeps a whole plugin version."""
+    for clear in getattr(typing, "_cleanups", ()):  # there is no public function
+        clear()
 
 
 def _only_inherits(cls: type) -> bool:

@@ -23,6 +23,7 @@ from connserver.plugin.imports import hooks
 from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.introspection import clear_typing_caches
 from connserver.telemetry.lines import scrub
 from partition.callbacks.assembly import assemble
 from partition.callbacks.log_attribution import log_as
@@ -107,6 +108,7 @@ def import_entry(
     """Import the entry of a plugin into a new package, which is discarded if the block raises."""
     hooks.install()
     importlib.invalidate_caches()
+    clear_typing_caches()  # or libraries would resolve quoted names to the classes of another version
     try:
         package, module = _import(manifest, source(manifest, True))
     except PluginLoadError as error:

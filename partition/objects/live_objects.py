@@ -78,6 +78,7 @@ class LiveObjects:
 
         Values that need a conversion are left for `outdated_transients` and `take_converted`.
         """
+        self._retired.clear()  # what remains from the last reload would keep its version in memory
         self._retire_saved_entities()
         carried_over = dict(self._transients_to_keep(kinds))
         # Players wait for this, so objects that have no transient values to check or save are loaded later.

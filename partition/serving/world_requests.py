@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
 from heapq import nlargest
 from itertools import islice
 from math import ceil
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from connserver.cluster.admin_api.base import Handler
 from connserver.cluster.admin_api.worlds import (
@@ -95,9 +95,15 @@ def _get_outline(request: GetMapOutline, group: Group, now: float) -> MapOutline
     return _sample(tiles.contents.width, tiles.contents.height, symbol)
 
 
-@lru_cache(maxsize=16)
+_outlines = WeakKeyDictionary[TileMap, MapOutline]()
+
+
 def _fixed_outline(tiles: TileMap) -> MapOutline:
-    return _sample(tiles.width, tiles.height, lambda x, y: "." if tiles.is_free(x, y) else "#")
+    if tiles not in _outlines:
+        _outlines[tiles] = _sample(
+            tiles.width, tiles.height, lambda x, y: "." if tiles.is_free(x, y) else "#"
+        )
+    return _outlines[tiles]
 
 
 def _sample(width: int, height: int, symbol: Callable[[int, int], str]) -> MapOutline:

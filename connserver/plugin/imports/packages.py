@@ -6,6 +6,7 @@ stands for the module of the version that is asking; see `package_for`.
 
 from __future__ import annotations
 
+import linecache
 import os
 import sys
 import threading
@@ -148,9 +149,10 @@ class PluginPackage:
     def forget_folder(self) -> None:
         """Remove the directory from the search path and its caches, because it is about to be deleted."""
         sys.path[:] = [entry for entry in sys.path if not Path(entry).is_relative_to(self.folder)]
-        for entry in list(sys.path_importer_cache):
-            if Path(entry).is_relative_to(self.folder):
-                sys.path_importer_cache.pop(entry, None)
+        for cache in (sys.path_importer_cache, linecache.cache):
+            for entry in list(cache):
+                if Path(entry).is_relative_to(self.folder):
+                    cache.pop(entry, None)
 
 
 def _path_marker(name: str) -> str:

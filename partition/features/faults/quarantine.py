@@ -151,6 +151,10 @@ class Quarantine(HangGuard):
             self._note.enter_callback(source)
         return error
 
+    def plugins_changed(self) -> None:
+        """Forget the former methods, which would keep their versions in memory."""
+        self._input_sources.clear()
+
     def leave_callback(self) -> None:
         """See HangGuard."""
         self._note.leave_callback()

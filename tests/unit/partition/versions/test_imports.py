@@ -157,6 +157,27 @@ def test_annotations_of_a_new_version_name_its_own_classes(node: Node) -> None:
     assert "age" in node.load("new", "pass", setup.format("Days")).table.kinds.by_name["pet"].fields
 
 
+QUOTED = """
+from dataclasses import dataclass
+from typing import Optional
+def show(ctx, me, offer: Optional["Offer"]): ...
+@dataclass
+class Offer:
+    count: int = 0
+"""
+
+
+def test_libraries_resolve_quoted_types_to_the_new_version(node: Node) -> None:
+    body = "return Offer in typing.get_type_hints(show)['offer'].__args__"
+    assert go(node.run("old", body, QUOTED)) and go(node.run("new", body, QUOTED))
+
+
+def test_two_modules_can_quote_the_same_name(node: Node) -> None:
+    setup = "import one, two; from connserver.protocol.introspection import hints_of"
+    body = "return [each.Offer in hints_of(each.show)['offer'].__args__ for each in (one, two)]"
+    assert go(node.run("old", body, setup, one=QUOTED, two=QUOTED)) == [True, True]
+
+
 def test_modules_can_import_each_other(node: Node) -> None:
     body = "from . import one; return one.two.one is one"
     assert go(node.run("old", body, one="from . import two", two="from plugin import one"))
