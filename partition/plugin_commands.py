@@ -7,7 +7,6 @@ the switch happens in the event loop, between two calls. A change is answered wh
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
@@ -30,6 +29,7 @@ from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.objects.kinds import Kinds
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
+from partition.process_memory import free_unloaded_plugins
 from partition.promotion import ActivePrimary
 from partition.serving.backup import Backup
 from partition.versions.loading import LoadedPlugins
@@ -136,6 +136,8 @@ class PluginCommands:
         backup = self._backup()
         if backup is not None and self._active() is None:
             backup.store.bind(kinds)
+            free_unloaded_plugins()
+        self._imported -= self._versions.current.plugin_set.digests  # the preload needs no second collection
         self._log_plugin_set("plugins.followed")
         self._changed()
 
@@ -201,8 +203,8 @@ class PluginCommands:
     def _unload(self) -> None:
         """Free the versions that the group does not use."""
         self._versions.drop_unused()
-        if self._imported - self._versions.current.plugin_set.digests:
-            gc.collect()  # modules are cyclic garbage, and full collections are rare in a worker
+        if self._imported:
+            free_unloaded_plugins()
         self._imported = set()
 
     def _store(self) -> Store:
