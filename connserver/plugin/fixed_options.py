@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
+from dataclasses import dataclass
 from typing import Any, Final
 
 NEEDED_BY: Final = "cs.needed_by"
 """Names a kind that must not run without this one's objects, and the part's option that declares this one."""
+RECEIPTS: Final = "cs.receipts"
+"""Marks the kind whose objects record the redeemed receipts of a `Shop`."""
+DELIVERS_AGAIN: Final = "would deliver their purchases"
+"""Part of every refusal that protects receipts."""
 REMOVAL_HARMS: Final = {
     "mailer": "its stored objects ({kind}) would miss changes and deletions of {owner}",
-    "stores": "`verify` would deliver their purchases ({kind}) again",
+    "stores": f"`verify` {DELIVERS_AGAIN} ({{kind}}) again",
 }
 """Why each of those options must stay."""
 
@@ -25,6 +30,22 @@ class ChangeableOption(ABC):
     @abstractmethod
     def objection(self, stored: Any, now: float) -> str:
         """Return why this value cannot replace the `stored` one and what to do instead, or "" if it can."""
+
+
+@dataclass(frozen=True)
+class Shop(ChangeableOption):
+    """The receipts that a `Purchases` accepts: by a `verify` function, or for `products` of stores."""
+
+    name: str
+    products: frozenset[str] = frozenset()
+    not_before: float = 0.0
+    verify: object = None
+
+    def stored(self) -> str:
+        return self.name
+
+    def objection(self, stored: Any, now: float) -> str:
+        return ""  # a shop can only conflict with another; see `partition.callbacks.ledgers`
 
 
 def option_text(value: Any) -> str:

@@ -71,6 +71,7 @@ class AppStore(Store):
             raise ValueError("AppStore: shared_secret must be the name of a secret, and not its value")
         self.secrets = (key_secret, shared_secret) if shared_secret else (key_secret,)
         self.sandbox_access = sandbox_access
+        self._receipt_scope = f"apple {bundle_id}"
         self._shared_secret = shared_secret
         self._url = url.rstrip("/")
         self._api = ServerApi(bundle_id, key_id, issuer_id, key_secret, self._url, timeout_s)

@@ -73,6 +73,7 @@ class GooglePlay(Store):
     ) -> None:
         self.secrets = (key_secret,)
         self.sandbox_access = sandbox_access
+        self._receipt_scope = f"google {trim(package)}"
         self._package = quote(trim(package), safe="")
         self._may_report_package = True  # until a purchase confirms it, or it has been reported
         self._url = url.rstrip("/")

@@ -143,6 +143,7 @@ class SteamStore(OrderingStore):
         timeout_s: float = TIMEOUT_S,
     ) -> None:
         self.sandbox_access = sandbox_access
+        self._receipt_scope = f"steam {app_id}"
         self.secrets = [key_secret]
         self._api = WebApi(app_id, key_secret, "Microtransactions", url, timeout_s)
         self._quick_api = WebApi(

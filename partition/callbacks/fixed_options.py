@@ -10,9 +10,12 @@ import json
 from collections.abc import Mapping
 from typing import Final, TypedDict
 
+import msgspec
+
 from connserver.errors import PluginLoadError
 from connserver.plugin.fixed_options import NEEDED_BY, REMOVAL_HARMS, ChangeableOption, option_text
 from connserver.world.declarations import AVATAR_OF
+from partition.callbacks.ledgers import Ledger, refuse_moved_shops, updated_ledgers
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.retentions import retentions_of
 from partition.objects.kinds import Kind
@@ -30,6 +33,8 @@ FixedOptions = Mapping[str, KindOptions]
 
 RETENTIONS: Final = "cs.retentions"
 """The entry with the last value of every `Retention`. It outlasts the plugin, room kind or map."""
+LEDGERS: Final = "cs.ledgers"
+"""The entry with every `Ledger` that the group has run."""
 
 
 def remember_options(remembered: FixedOptions, plugins: PluginTable) -> FixedOptions:
@@ -40,6 +45,9 @@ def remember_options(remembered: FixedOptions, plugins: PluginTable) -> FixedOpt
     }:
         texts = {key: option_text(float(value)) for key, value in values.items()}
         remembered = {**remembered, RETENTIONS: KindOptions(schema=1, options=texts)}
+    if ledgers := updated_ledgers(remembered_ledgers(remembered), plugins):
+        texts = {name: msgspec.json.encode(each, order="sorted").decode() for name, each in ledgers.items()}
+        remembered = {**remembered, LEDGERS: KindOptions(schema=1, options=texts)}
     return {name: options for name, options in remembered.items() if name not in kinds} | {
         kind.name: KindOptions(
             schema=kind.schema, options={name: option_text(value) for name, value in kind.fixed.items()}
@@ -55,10 +63,16 @@ def remembered_retentions(remembered: FixedOptions) -> dict[str, float]:
     return {key: float(text) for key, text in options.items()}
 
 
+def remembered_ledgers(remembered: FixedOptions) -> dict[str, Ledger]:
+    """Return the ledgers that a group has run, by kind or scope."""
+    options = remembered[LEDGERS]["options"] if LEDGERS in remembered else {}
+    return {name: msgspec.json.decode(text, type=Ledger) for name, text in options.items()}
+
+
 def refuse_changed_options(
     new: PluginTable, remembered: FixedOptions, counts: Mapping[str, Mapping[int, int]], now: float
 ) -> None:
-    """Raise PluginLoadError if `new` changes an option of a kind that has objects.
+    """Raise PluginLoadError if `new` changes an option of a kind that has objects, or forgets receipts.
 
     `counts`: the number of objects by kind and schema. With another schema, a migration converts the objects.
     """
@@ -81,6 +95,8 @@ def refuse_changed_options(
         for option, text in old["options"].items():
             if option in kind.fixed and (objection := _objection(kind, option, text, now)):
                 raise PluginLoadError(f"plugin {kind.plugin}: {objection}")
+    in_use = [name for name, schemas in counts.items() if any(schemas.values())]
+    refuse_moved_shops(new, remembered_ledgers(remembered), in_use)
 
 
 def _objection(kind: Kind, option: str, old_text: str, now: float) -> str:

@@ -10,6 +10,7 @@ from connserver import Context, Object, Plugin, Refused
 from connserver.parts.purchases.kinds import PurchaseRecord, digest
 from connserver.parts.purchases.store_jobs import StoreJobs
 from connserver.parts.purchases.stores import OrderingStore, Product, SandboxAccess, Store
+from connserver.plugin.fixed_options import Shop
 from connserver.plugin.providers import cluster_name, is_dev
 from connserver.plugin.values import outgoing_fields
 
@@ -79,6 +80,12 @@ class Catalog:
                 "its receipts; merge their catalogs"
             )
         plugin.providers += stores
+        sold = (
+            f"{product_id} in {store._receipt_scope or store.name}"
+            for store in stores
+            for product_id in self.stores[store.name].products
+        )
+        self.shop = Shop(name, frozenset(sold), not_before)
 
     def _sandbox_access(self, shop: str, store: Store) -> SandboxAccess:
         access, takes_orders = store.sandbox_access, isinstance(store, OrderingStore)

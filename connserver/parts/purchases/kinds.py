@@ -10,7 +10,7 @@ from connserver import Context, Object, Ref, sensitive
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
-from connserver.plugin.fixed_options import NEEDED_BY
+from connserver.plugin.fixed_options import NEEDED_BY, RECEIPTS
 
 State = Literal["pending", "paid", "delivered", "cancelled", "refunded"]
 UNPAID: Final[tuple[State, ...]] = ("pending", "cancelled")
@@ -65,7 +65,11 @@ class PurchaseRecord(Object):
     reversed_at: float = 0.0
 
 
-@part.kind("owner", undo="skip", fixed=lambda self: {NEEDED_BY: [f"{self.name}-claim", "stores"]})
+@part.kind(
+    "owner",
+    undo="skip",
+    fixed=lambda self: {NEEDED_BY: [f"{self.name}-claim", "stores"], RECEIPTS: self._catalog.shop},
+)
 class PurchaseOwner(Object):
     """Names the record that has won a purchase. It outlives an erased player, and has no personal data."""
 

@@ -19,6 +19,7 @@ from connserver.parts.purchases.fulfillment import Handlers, RedeemedPurchase
 from connserver.parts.purchases.kinds import digest
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Product, Store
+from connserver.plugin.fixed_options import RECEIPTS, Shop
 from connserver.plugin.unfinished import finished
 
 
@@ -68,7 +69,11 @@ class Purchases(part.Part):
         Purchases(plugin, "shop", verify=verify, deliver=deliver)
     """
 
-    @part.kind("claim", undo="skip")
+    @part.kind(
+        "claim",
+        undo="skip",
+        fixed=lambda self: {} if self._checkout else {RECEIPTS: Shop(self.name, verify=self._verify_receipt)},
+    )
     class Claim(Object):
         owner: str = ""
         is_delivered: bool = False

@@ -119,6 +119,7 @@ class Store(Provider, ABC):
 
     role = "store"
     sandbox_access: SandboxAccess | None = None
+    _receipt_scope = ""  # the store and app whose receipts it accepts, if `name` does not say
 
     def check_product(self, product_id: str, product: Product) -> None:
         """Raise `ValueError` if the store cannot sell a product. Runs when the plugin is loaded."""

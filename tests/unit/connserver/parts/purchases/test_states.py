@@ -171,7 +171,7 @@ def test_what_a_verify_function_delivered_is_not_delivered_again(game: Game) -> 
     sale = {"goods": {"gems": 100}, "quantity": 1}
     game.world.use([game.plugin(verify=lambda receipt, player: {"id": receipt, **sale}, **unset)])
     receipt = game.bought()
-    game.world.use([game.plugin()])
+    game.world.use([game.plugin(not_before=1)])  # too early to refuse anything
     assert game.redeem(receipt) == game.redeem(receipt, game.bob) == "too_old"
 
 
