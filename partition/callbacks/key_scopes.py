@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from partition.callbacks.fixed_options import FixedOptions, remembered_ledgers
+from partition.callbacks.ledgers import Ledger
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.store import Store
 
@@ -12,16 +14,18 @@ STORED_ANSWER: Final = "cs.http"
 """The kind in which the responses to idempotency keys are stored."""
 
 
-def key_scopes_in_use(store: Store, plugins: PluginTable) -> list[str]:
-    """The scopes of the routes with a `key`; none if the group has no stored response."""
-    return sorted(_key_scopes(plugins)) if store.partitions(STORED_ANSWER) else []
+def key_scopes_in_use(store: Store, remembered: FixedOptions) -> list[str]:
+    """The scopes of all routes that have run with a `key`; none if the group has no stored response."""
+    scopes = [name for name, ledger in remembered_ledgers(remembered).items() if not ledger.shop]
+    return sorted(scopes) if store.partitions(STORED_ANSWER) else []
 
 
-def refuse_moved_routes(new: PluginTable, in_use: Collection[str]) -> None:
-    """Raise PluginLoadError if one scope disappears while another appears that was not declared."""
-    abandoned = sorted(set(in_use) - _key_scopes(new))
+def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: FixedOptions) -> None:
+    """Raise PluginLoadError if a scope appears that was not declared, and another is or has been dropped."""
+    dropped, ledgers = set(in_use) - _key_scopes(new), remembered_ledgers(remembered)
     for route in new.https.values():
-        if abandoned and route.run.payment and not route.declares_scope and route.key_scope not in in_use:
+        abandoned = sorted(dropped - ledgers.get(route.key_scope, Ledger()).peers)
+        if abandoned and route.run.payment and not route.declares_scope:
             previous = " or ".join(f'key_scope="{scope}"' for scope in abandoned)
             route.run.source.refuse(
                 f"{route.run.name}: {route.key_scope} would not know the idempotency keys of "

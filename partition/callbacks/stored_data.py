@@ -100,7 +100,7 @@ def stored_data(
         declared,
         fixed,
         now,
-        key_scopes_in_use(store, plugins),
+        key_scopes_in_use(store, fixed),
         live_samples(store, transients, inf if most is None else max_bytes),
         kept_speeds(transients, plugins),
         store.snapshot(),
@@ -114,7 +114,7 @@ def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:
     route without its idempotency keys.
     """
     refuse_changed_options(new, stored.fixed, stored.counts, stored.now)
-    refuse_moved_routes(new, stored.key_scopes)
+    refuse_moved_routes(new, stored.key_scopes, stored.fixed)
     new.refuse_schemas({kind: set(schemas) for kind, schemas in stored.counts.items()})
     invisible: dict[str, Counter[str]] = defaultdict(Counter)
     looked: Counter[str] = Counter()

@@ -1,5 +1,6 @@
 """The scope of idempotency keys, moved routes, and webhooks for objects that do not exist."""
 
+import warnings
 from typing import Any
 
 import pytest
@@ -62,6 +63,19 @@ def test_a_moved_route_is_refused_until_it_keeps_its_keys(route: str, scope: str
     world.use([shop({"POST /pay": "", route: scope})])
     assert pay(world, "POST /pay", "p2").status == 204
     assert world.fields(ann)["gold"] == 10
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_a_route_cannot_move_in_two_steps_but_can_return(is_detached: bool) -> None:
+    world = TestWorld([shop({"POST /pay": ""})])
+    ann = world.login("ann")
+    pay(world, "POST /pay")
+    with warnings.catch_warnings(action="ignore"):
+        world.use([] if is_detached else [shop({})])
+    with pytest.raises(PluginLoadError, match='add key_scope="POST /pay"'):
+        world.use([shop({"POST /new": ""})])
+    world.use([shop({"POST /pay": ""})])
+    assert pay(world, "POST /pay").status == 204 and world.fields(ann)["gold"] == 5
 
 
 def test_routes_can_be_added_removed_and_replaced() -> None:
