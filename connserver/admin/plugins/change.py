@@ -43,6 +43,7 @@ from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OUTCOME_UNKNOWN, ClusterError, OutcomeUnknown, Retryable
 from connserver.limits import EARLIER_PLUGIN_BYTES
+from connserver.plugin.fixed_options import DELIVERS_AGAIN
 from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
@@ -197,6 +198,7 @@ def roll_out(
         show(f"checking the {change.action} in group {group}")
         with nullcontext() if dry_run else _before_switching(change, groups):
             plans[group] = _check(admin, change, group, checked_nodes)
+    _check_receipts_elsewhere(admin, change, groups, checked_nodes)
     show("")
     _refuse_diverging_rollback(change, plans)
     impacts = _impacts(plans.values())
@@ -223,6 +225,19 @@ def roll_out(
         warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
     )
+
+
+def _check_receipts_elsewhere(admin: Admin, change: Change, groups: Sequence[int], nodes: set[str]) -> None:
+    """Refuse a canary that would accept receipts which other groups have recorded as redeemed."""
+    if change.package is None:  # a rollback must not wait for other groups
+        return
+    for group in sorted(set(all_groups(admin)) - set(groups)):
+        try:
+            if _read_plugin_set(admin, group).fixed_kinds:
+                _check(admin, change, group, nodes)
+        except ClusterError as error:
+            if DELIVERS_AGAIN in str(error):  # anything else concerns only that group, which does not change
+                raise
 
 
 def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:

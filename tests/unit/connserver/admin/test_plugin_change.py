@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from connserver.admin.plugins.folders import describe_pending_reloads, pack_fold
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+from connserver.plugin.fixed_options import DELIVERS_AGAIN
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import Package
 from tests.support.plugin_cluster import CHECK, LIST, PRELOAD, SWITCH, PluginCluster
@@ -62,6 +64,21 @@ def test_routes_are_reported_as_unreachable_if_only_some_groups_get_the_plugin()
     assert roll_out(PluginCluster(), attach, [1]).unreachable_routes == ["POST /ring"]
     assert roll_out(PluginCluster(), attach, BOTH_GROUPS).unreachable_routes == []
     assert roll_out(PluginCluster(toys="d"), DETACH, [1]).unreachable_routes == []
+
+
+@pytest.mark.parametrize(("objection", "switched"), [(DELIVERS_AGAIN, []), ("toys is not attached", [0])])
+def test_a_canary_is_refused_for_the_receipts_of_other_groups(objection: str, switched: list[int]) -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.fixed_kinds = ["shop-owner"]
+
+    def refuse(command: str, arguments: dict[str, Any]) -> None:
+        if command == CHECK and arguments["group"] == 1:
+            raise ClusterError(objection)
+
+    cluster.on_request = refuse
+    with suppress(ClusterError):
+        roll_out(cluster, Change(action="reload", name="toys", package=Package("e", b"", 1)), [0])
+    assert cluster.switched_groups == switched
 
 
 def preloads(cluster: PluginCluster) -> list[str]:
