@@ -116,7 +116,7 @@ class Group:
         self.sessions, self.rooms, self.timers = core.sessions, core.rooms, core.timers
         self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
-        self.reply_sender, self.loans = core.reply_sender, core.loans
+        self.reply_sender, self.rejections, self.loans = core.reply_sender, core.rejections, core.loans
         self.executor, self.retries = core.executor, core.executor.retries
         self.timer_runs, self.user_hooks = core.timer_runs, core.user_hooks
         self.recall = Recall(core)
@@ -125,7 +125,7 @@ class Group:
         self.jobs = Jobs(core, background)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
-        self.input_replies = InputReplies(dispatcher, core.turn)
+        self.input_replies = InputReplies(dispatcher, core.turn, core.rejections)
         self.worlds = WorldServices(core, self.input_runs, self.input_replies, limits)
         self.inputs = InputRequests(
             core.rooms,
@@ -287,6 +287,7 @@ class Group:
         former = self.dispatcher.plugins
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
+        self.rejections.plugins_changed(plugins)
         self.transients.convert()
         self.jobs.plugins_changed(former)
         self.sync.followed_fields.load()

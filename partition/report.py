@@ -66,6 +66,7 @@ def report(
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
         waits=describe_waits(primary.group) if primary else [],
         backlogs=backlogs(primary.group) if primary else [],
+        rejected=primary.group.rejections.broken_methods() if primary else [],
         full_mb=full_mb,
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,

@@ -101,6 +101,7 @@ WarningAlertName = Literal[
     "transactions-stalled",
     "transactions-postponed",
     "ticks-late",
+    "calls-rejected",
     "jobs-late",
     "timers-late",
     "plugin-failing",

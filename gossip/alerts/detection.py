@@ -246,6 +246,13 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
             f"{row.group}. See `cs-cluster logs --incident {incident}` for the traceback."
         )
         yield Alert("plugin-failing", f"plugin:{name}", text)
+    if row.rejected:
+        text = (
+            f"Since its plugins changed, group {row.group} rejects {', '.join(row.rejected)} for many "
+            "players (unknown method or bad argument). Accept what released clients send, or run "
+            "`cs-cluster plugin rollback`."
+        )
+        yield Alert("calls-rejected", f"group:{row.group}", text)
     if row.slow:
         names = ", ".join(sorted(str(item.get("method", "?")) for item in row.slow))
         text = (

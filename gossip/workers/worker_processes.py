@@ -204,4 +204,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
+        record.rejected,
     )  # fmt: skip

@@ -9,6 +9,7 @@ from partition.callbacks.causes import Causes
 from partition.callbacks.dispatch import Dispatcher
 from partition.features.host import Host
 from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sessions.user_hooks import UserHooks
@@ -62,7 +63,8 @@ class Core:
 
         self.outbox = Outbox(objects, self.first_partition, host.unserved_s)
         self.router = CallRouter(number, groups, self.outbox, turn)
-        self.reply_sender = ReplySender(self.sessions, self.router, turn)
+        self.rejections = Rejections(dispatcher.plugins, turn)
+        self.reply_sender = ReplySender(self.sessions, self.router, turn, self.rejections)
         executor = self.executor = Executor(dispatcher, objects, self.router)
         self.loans = executor.loans
         self.timers = Timers(objects, executor.retries, dispatcher.store.due_times, self.scans)

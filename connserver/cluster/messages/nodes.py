@@ -157,6 +157,7 @@ class WorkerRecord(Row):
     * `operations`: the long operations that it performs as the primary.
     * `waits`: its oldest stalled transactions.
     * `backlogs`: "jobs" and "timers", if they run late because too many are waiting.
+    * `rejected`: the methods that it rejects for many players since its plugins changed.
     """
 
     group: Number
@@ -182,6 +183,7 @@ class WorkerRecord(Row):
     operations: Rows[OperationRecord] = field(default_factory=list)
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[Text] = field(default_factory=list)
+    rejected: Rows[Text] = field(default_factory=list)
 
 
 class AlertRecord(Row):

@@ -102,6 +102,7 @@ class WorkerReport(Row, tag=32):
     clock: ClockReading | None = None
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[str] = field(default_factory=list)
+    rejected: Rows[str] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

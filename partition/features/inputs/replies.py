@@ -11,6 +11,7 @@ from connserver.cluster.messages.inputs import InputFrame, Receipts
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, is_name, pack
 from partition.callbacks.dispatch import Dispatcher
+from partition.features.sessions.rejections import Rejections
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Binding
 
@@ -21,7 +22,8 @@ REJECTIONS_HZ: Final = 1.0
 class InputReplies:
     """Replies to the inputs of both rooms and avatars."""
 
-    def __init__(self, dispatcher: Dispatcher, turn: TurnBuilder) -> None:
+    def __init__(self, dispatcher: Dispatcher, turn: TurnBuilder, rejections: Rejections) -> None:
+        self.rejections = rejections
         self.receipts: dict[int, tuple[list[int], Receipts]] = {}
         """By gateway: the connections and replies of this turn's calls."""
         self._dispatcher = dispatcher

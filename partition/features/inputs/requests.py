@@ -101,6 +101,7 @@ class InputRequests:
                 raise error
             positional, keywords = arguments.decode(frame.arguments, is_json)
         except ClientError as error:
+            self._replies.rejections.count(frame.method, viewer.session, error)
             self._replies.reject(sender, frame, error)
         else:
             # Drop the input rather than let it overtake a call to its room that is held behind a join.

@@ -21,6 +21,7 @@ from partition.features.rooms.members import CLOSED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.search import continue_search
+from partition.features.sessions.rejections import Rejections
 from partition.features.sync.following import followed_view
 from partition.features.sync.shared_state import SharedState
 from partition.kernel.call_routing import CallRouter
@@ -42,7 +43,9 @@ class Joins:
         outcomes: Outcomes,
         router: CallRouter,
         shared: SharedState,
+        rejections: Rejections,
     ) -> None:
+        self._rejections = rejections
         self._rooms = rooms
         self._members = members
         self._outcomes = outcomes
@@ -285,6 +288,7 @@ class Joins:
         inside = room is not None and join.session in room.viewers
         body = b""
         if join.question is not None:
+            self._rejections.count(join.question.msg, join.session, error)
             body = join.question.pack_error(error)
             if not join.search:
                 self._outcomes.replies.send(join.question.source, body)

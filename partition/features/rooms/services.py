@@ -28,6 +28,6 @@ class RoomServices:
         self.members = Members(rooms, outcomes, router, core.calls, inputs, turn, idle_s, secret)
         self.search = RoomSearch(core.objects, core.dispatcher, router)
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
-        self.joins = Joins(rooms, self.members, outcomes, router, shared)
+        self.joins = Joins(rooms, self.members, outcomes, router, shared, core.rejections)
         self.resumes = Resumes(rooms, self.members, shared, router, turn)
         self.downtime = Downtime(core)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from connserver.cluster.messages import OutputKind
 from connserver.errors import NOT_NOW, ClientError
 from connserver.protocol.model import Message
+from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
@@ -24,7 +25,10 @@ class ReplySender:
     progress.
     """
 
-    def __init__(self, sessions: SessionRegistry, router: CallRouter, turn: TurnBuilder) -> None:
+    def __init__(
+        self, sessions: SessionRegistry, router: CallRouter, turn: TurnBuilder, rejections: Rejections
+    ) -> None:
+        self._rejections = rejections
         self._sessions = sessions
         self._router = router
         self._turn = turn
@@ -54,6 +58,8 @@ class ReplySender:
 
         If the session is in another group, the reply is sent from here and cached there.
         """
+        if error is not None:
+            self._rejections.count(request.msg, request.session, error)
         body, later = request.pack(fields, error), error is not None and error.error in NOT_NOW
         if self._sessions.get(request.session) is None and not self._router.is_local(request.session):
             self.send(request.source, body)

@@ -135,6 +135,8 @@ class AvatarInputs:
                 return True
         except ClientError as error:
             if frame.method not in MOVES or error.error not in NOT_NOW:
+                if player.caller is not None:
+                    self._replies.rejections.count(frame.method, player.caller.session, error)
                 raise
         if frame.method in MOVES:
             player.waiting_move, zone.has_waiting_moves = (frame, is_json), True

@@ -306,7 +306,7 @@ def test_what_waits_for_an_operator_is_an_alert(mesh: Mesh) -> None:
     waits: Any = {"quarantined": [row], "failing": [fails], "parked_calls": 3, "held_timers": 1, "slow": slow}
     group = next(route["group"] for route in mesh.result("n1", "routes")["routes"] if route["node"] == "n1")
     identity = b"worker:%d:%d" % (group, 10_000 + group)
-    mesh.report("n1", identity, 20, 17, **waits, backlogs=["jobs", "timers"])
+    mesh.report("n1", identity, 20, 17, **waits, backlogs=["jobs", "timers"], rejected=["toy.wind"])
     mesh.run(1.5)
     alert = "\n".join(mesh.alerts("n3"))
     assert f"toy.burn of plugin toys 1.2 crashed its worker and is quarantined in group {group}" in alert
@@ -317,6 +317,7 @@ def test_what_waits_for_an_operator_is_an_alert(mesh: Mesh) -> None:
     )
     assert "`cs-cluster call list`" in alert and "Timers are overdue" in alert
     assert "a backlog of jobs" in alert and "Timers fire late" in alert
+    assert "rejects toy.wind for many players" in alert
     assert "cannot keep up with toy.spin" in alert
     mesh.report("n1", identity, 20, 17)
     mesh.run(1.5)
