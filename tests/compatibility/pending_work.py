@@ -1,7 +1,7 @@
 """Lets one release finish the work that another has begun in the game `ledger`.
 
-Arguments: `begin` or `finish`, and a directory for the objects. `begin` stops in the middle of a payment, and
-prints the stored kinds. `finish` prints what the players have counted.
+Arguments: `begin` or `finish`, a directory for the objects, and the earlier release's feature level. `begin`
+stops in the middle of a payment, and prints the stored kinds. `finish` prints what the players have counted.
 """
 
 import json
@@ -15,13 +15,10 @@ from connserver.protocol.ids import named_id
 from connserver.testing import TestWorld
 from partition.testing.cluster import Image
 
-LEVEL = 7
-"""That of release 0.5.0, as during an upgrade from it."""
 
-
-def main(step: str, folder: Path) -> object:
+def main(step: str, folder: Path, level: int) -> object:
     world = TestWorld([Path(__file__).with_name("ledger")], partitions=2)
-    world._cluster.set_level(LEVEL)
+    world._cluster.set_level(level)
     file, gate = folder / "objects", folder / "gate"
     names = [next(f"u{n}" for n in count() if world.group_of(named_id("user", f"u{n}")) == g) for g in (0, 1)]
     if step == "finish":
@@ -46,4 +43,4 @@ def main(step: str, folder: Path) -> object:
 
 
 if __name__ == "__main__":
-    print(json.dumps(main(sys.argv[1], Path(sys.argv[2]))))
+    print(json.dumps(main(sys.argv[1], Path(sys.argv[2]), int(sys.argv[3]))))

@@ -56,8 +56,10 @@ SAME_KEYS: tuple[tuple[str, ...], ...] = (
     ("room", "list"),
 )
 """Commands whose output must have the same keys."""
-MAY_DIFFER = ("connected", "reason", "seen", "x", "y")
-"""Values that can differ: client connections, message texts and transient fields."""
+MAY_DIFFER = ("connected", "incident", "reason", "seen", "x", "y")
+"""Values that can differ: client connections, message texts, transient fields, and the incident of parked
+work, which a new primary attempts again.
+"""
 
 
 @dataclass

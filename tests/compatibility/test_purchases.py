@@ -1,4 +1,4 @@
-"""A shop of the last release, whose workers take turns with current ones until the upgrade is finished."""
+"""A shop of release 0.5.0, whose workers take turns with current ones until the upgrade is finished."""
 
 from pathlib import Path
 

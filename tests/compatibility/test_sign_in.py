@@ -1,4 +1,4 @@
-"""Sign-in providers and mail work while some groups run the `Accounts` of the previous release."""
+"""Sign-in providers and mail work while some groups run the `Accounts` of release 0.5.0."""
 
 from __future__ import annotations
 
