@@ -1,5 +1,6 @@
-"""Loads the group's state when a worker starts: from the archive or, if that is down, from the primary.
+"""Loads the group's state when a worker starts: from the archive, or else from the primary.
 
+The primary is asked if the archive is down, or older than the start of the log, as a replaced database is.
 If the archive belongs to another cluster and there is no primary, the group starts empty at op 0 and replays
 its log, provided that the log is complete.
 
@@ -113,6 +114,9 @@ class StateLoader:
         """Load a state that is new enough for the log."""
         while True:
             loaded = await self._try()
+            if loaded is not None and not self._is_new_enough(loaded):
+                del loaded  # two copies may not fit into memory
+                loaded = await self._from_primary()
             if loaded is not None and self._is_new_enough(loaded):
                 return loaded
             await self._pause()

@@ -163,10 +163,18 @@ def test_a_lack_of_memory_in_libpq_is_not_retried_like_an_outage() -> None:
 @pytest.mark.parametrize("needed", [(2, 0), (1, 41)])
 def test_a_state_that_is_older_than_the_log_is_read_again(needed: tuple[int, int]) -> None:
     async def run() -> None:
-        sources = Sources([lambda: state(40), lambda: state(41, era=needed[0])], [], needed)
+        sources = Sources([lambda: state(40), lambda: state(41, era=needed[0])], [None], needed)
         loaded = await sources.load()
         assert (loaded.op, loaded.era) == (41, needed[0])
         assert len(sources.told) == 1 and "op 40 of era 1" in sources.told[0]
+
+    asyncio.run(run())
+
+
+def test_the_primary_is_asked_if_the_database_was_replaced_by_an_empty_one() -> None:
+    async def run() -> None:
+        sources = Sources([lambda: state(0)] * 2, [state(40), state(45)], needed=(1, 41))
+        assert (await sources.load()).op == 45
 
     asyncio.run(run())
 
