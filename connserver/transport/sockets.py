@@ -8,6 +8,7 @@ Each option overrides one of these default behaviours, observed with libzmq 4.3.
 * RECONNECT_IVL: reconnecting takes 100 ms.
 * HEARTBEAT_*: a SUB or PUB does not notice that the other host has lost power or its network. The SUB
   receives nothing more, and the PUB queues everything that it publishes.
+* TCP_MAXRT: Linux retransmits for about 15 minutes on a connection that a firewall or NAT has forgotten.
 * LINGER: a process waits at exit for unsent messages.
 * CURVE_*: connections are neither encrypted nor authenticated. Set for TCP if the context has a keyring.
 * HANDSHAKE_IVL: a rejected process finds out only after 30 s.
@@ -33,7 +34,13 @@ from zmq.utils import z85
 
 from connserver import system
 from connserver.errors import ClusterError
-from connserver.limits import SOCKET_HIGH_WATER, SUBSCRIBER_LOST_MS, SUBSCRIBER_PING_MS, WIRE_MESSAGE_BYTES
+from connserver.limits import (
+    DEALER_LOST_MS,
+    SOCKET_HIGH_WATER,
+    SUBSCRIBER_LOST_MS,
+    SUBSCRIBER_PING_MS,
+    WIRE_MESSAGE_BYTES,
+)
 from connserver.transport import loopback
 from connserver.transport.chunks import CHUNK_BYTES, MARK, Reassembler, split
 from connserver.transport.links import RECONNECT_MS, Links, LoopbackLink, join
@@ -281,6 +288,7 @@ def _create_dealer(ctx: Context, identity: bytes) -> Socket:
     socket = _create_socket(ctx, zmq.DEALER)
     socket.setsockopt(zmq.IDENTITY, identity)
     socket.setsockopt(zmq.IMMEDIATE, 1)
+    socket.setsockopt(zmq.TCP_MAXRT, DEALER_LOST_MS)
     return socket
 
 
@@ -300,6 +308,7 @@ def public_dealer(ctx: Context, endpoint: str, server_key: bytes) -> Socket:
     """A connection to a `public_router`. It becomes writable only if the server has proved that it owns
     `server_key`."""
     socket = _create_dealer(ctx, os.urandom(8).hex().encode())
+    socket.setsockopt(zmq.TCP_MAXRT, 0)  # its requests are not resent, so they must outlast a stall
     public, private = zmq.curve_keypair()
     socket.setsockopt(zmq.CURVE_PUBLICKEY, public)
     socket.setsockopt(zmq.CURVE_SECRETKEY, private)

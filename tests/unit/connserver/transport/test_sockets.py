@@ -6,7 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
@@ -128,6 +128,27 @@ def test_a_publisher_drops_a_subscriber_lost_before_its_first_heartbeat(
         sockets.send(publisher, [b"t", bytes(100_000)])
     assert monitor.poll(30_000)
     publisher.disable_monitor()
+
+
+@pytest.mark.linux("it relies on TCP_USER_TIMEOUT")
+def test_a_dealer_replaces_a_connection_that_accepts_no_data(
+    monkeypatch: pytest.MonkeyPatch, context: sockets.Context
+) -> None:
+    """A full receive window stands in for dropped packets, which would need root."""
+    monkeypatch.setattr(sockets, "DEALER_LOST_MS", 200)
+    router = sockets.router(context)
+    router.setsockopt(zmq.RCVHWM, 1)
+    dealer, monitor = sockets.watched_dealer(context, b"me", sockets.bind(router, "tcp://127.0.0.1:*"))
+
+    def next_event() -> sockets.Peer | None:
+        assert monitor.socket.poll(30_000)
+        return monitor.read(monitor.socket.recv_multipart())
+
+    with closing(monitor):
+        assert next_event() is sockets.Peer.CONNECTED
+        for _ in range(200):
+            dealer.send(bytes(100_000))
+        assert [next_event(), next_event()] == [None, sockets.Peer.CONNECTED], "the peer has not exited"
 
 
 def _threads() -> set[Path]:
