@@ -40,6 +40,8 @@ class TimerRuns:
     def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
         self.timers = timers
         self.dispatcher = outcomes.dispatcher
+        self.refuse_timer: Callable[[int], bool] = lambda oid: False
+        """Returns whether an object gets no new timers. Setting one then only cancels its predecessor."""
         self._outcomes = outcomes
         self._running: Timer | None = None
         self._router = router
@@ -48,6 +50,8 @@ class TimerRuns:
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
+            if not effect.cancel and self.refuse_timer(effect.oid):
+                effect = replace(effect, cancel=True)
             self.timers.apply(effect)
 
     def next_due(self) -> float:

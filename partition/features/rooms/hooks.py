@@ -94,13 +94,18 @@ class RoomHooks:
         elif not isinstance(invocation.error, Blocked):  # the hook's next attempt includes it
             self._outcomes.run(Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members), hook)
 
-    def retry_now(self, room: Room, user: int) -> None:
-        """Give the failed hooks about a user their last attempt. The current event takes the blame for it."""
-        for entry in self._failed(room, user):
+    def retry_now(self, room: Room, user: int) -> bool:
+        """Give the failed hooks about a user their last attempt, and return whether that has cleared any.
+
+        The current event takes the blame for the attempt.
+        """
+        failed = self._failed(room, user)
+        for entry in failed:
             if not (
                 self._router.without_hooks or entry.work.needs_operator(entry.failure)
             ) and entry in self._failed(room, user):
                 self._executor.retries.resume(entry, NoCrashGuard())
+        return len(self._failed(room, user)) < len(failed)
 
     def supersede(self, room: Room, user: int) -> None:
         """Discard the failed hooks about a user."""

@@ -141,15 +141,13 @@ class Joins:
 
     def _makes_way(self, room: Room, kind: RoomKind, join: Join) -> bool:
         """Clear the failed work that is in the way of a join. Returns whether the room may now end."""
-        if join.user not in room.users:
-            self._members.hooks.retry_now(room, join.user)
-        is_over = not room.viewers and (room.closing or not kind.declared.kept_s)
+        has_recovered = join.user not in room.users and self._members.hooks.retry_now(room, join.user)
         is_wanted = join.create and not (join.search or kind.is_watched(join.fields))
-        if not (is_over and is_wanted and self._refusal(room, kind, join)):
+        if not (self._members.is_over(room) and is_wanted and self._refusal(room, kind, join)):
             return False
         is_freed = self._members.hooks.free_name(room)
         self._members.overdue.release(room)
-        return is_freed
+        return is_freed or has_recovered
 
     def _memory_refusal(self, kind: RoomKind, join: Join) -> ClientError | None:
         """Other new rooms are checked with the object that their handler creates."""

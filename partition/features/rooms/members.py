@@ -358,9 +358,18 @@ class Members:
             return
         room.transactions -= 1
         self._rooms.write(room)
-        kind = self.seats.kind_of(room)
-        if not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s)):
+        if self.is_over(room):
             self._delete(room)
+
+    def is_over(self, room: Room) -> bool:
+        """Whether a room ends as soon as its transactions do."""
+        kind = self.seats.kind_of(room)
+        return not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s))
+
+    def refuse_timer(self, oid: int) -> bool:
+        """Return whether this is the object of a room that gets no new timers; see `overdue_work`."""
+        room = self._rooms.with_transactions(oid)
+        return room is not None and self.is_over(room) and self.overdue.close_if_failed(room)
 
     def close_now(self, room: Room) -> None:
         """Remove all members and delete the room. A large room is emptied over several ticks."""
@@ -388,6 +397,7 @@ class Members:
                 room.closing = room.has_ended = True
         self._closing.pop(room.name, None)
         if room.transactions:
+            self.overdue.stop_timers(room)
             self._rooms.await_transactions(room)
             self.seats.report(room.name, room.search)
             return

@@ -1,6 +1,9 @@
 """Keeps a room from ending while work on its object is overdue, such as a payout whose timer has failed.
 
-Such a room is closed, and has no other timers. All that work counts as one of its `transactions`.
+Such a room is closed. All that work counts as one of its `transactions`.
+
+Invariant: a room whose end is delayed, by that work or by a failed hook, runs no further timers. A room that
+loses a timer this way is closed, so that nobody returns to a match whose clock has stopped.
 """
 
 from __future__ import annotations
@@ -42,14 +45,31 @@ class OverdueWork:
         if self._outcomes.dispatcher.level < FeatureLevel.RETRIES or len(self._held) >= UNFINISHED_ROOMS:
             return
         timers = self._timers.of_objects({room.object})
-        others = [timer for timer in timers if timer.every_s or not self._is_overdue(timer)]
         has_failed_work = any(entry.work.KIND != "timer" for entry in self._retries.of_target(room.object))
-        if not has_failed_work and len(others) == len(timers):
+        if not has_failed_work and not any(map(self._is_owed, timers)):
             return
-        self._cancel(others)
         room.closing = room.has_overdue_work = True
         room.transactions += 1
         self.watch(room)
+
+    def stop_timers(self, room: Room) -> None:
+        """Cancel the future and repeating timers of a room whose end is delayed."""
+        timers = [timer for timer in self._timers.of_objects({room.object}) if not self._is_owed(timer)]
+        if timers and self.close_if_failed(room):
+            self._cancel(timers)
+
+    def close_if_failed(self, room: Room) -> bool:
+        """Close a room if failed work delays its end, and return whether the room is closed.
+
+        A transaction in flight takes only a moment, in which a member may still return.
+        """
+        if not room.closing and self._retries.of_target(room.object):
+            room.closing = True
+            self._rooms.write(room)
+        return room.closing
+
+    def _is_owed(self, timer: Timer) -> bool:
+        return not timer.every_s and self._is_overdue(timer)
 
     def _is_overdue(self, timer: Timer) -> bool:
         return self._timers.is_waiting(timer) or timer.due < self._outcomes.now - LATE_S

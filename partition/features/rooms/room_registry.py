@@ -186,6 +186,11 @@ class RoomRegistry:
             name = self._by_object.get(oid)
         return None if name is None else self._rooms.get(name) or self.get(name)
 
+    def with_transactions(self, oid: int) -> Room | None:
+        """Like `of_object`, but only if the room has transactions. It reads no dormant room."""
+        room = self._rooms.get(self._by_object.get(oid, ""))
+        return room if room is not None and room.transactions else None
+
     def occupied(self, kind: str) -> set[int]:
         """The objects of the rooms of this kind that have members."""
         return self._occupied[kind]
@@ -216,15 +221,13 @@ class RoomRegistry:
         while stored and not self._is_still_empty(*stored[0]):
             heappop(stored)
         first_since, first = stored[0] if stored else (inf, "")
-        for name, since in self._empty[kind].items():
-            if name not in self._rooms or not self._rooms[name].transactions:
-                return (name, since) if since < first_since else (first, first_since)
-        return first, first_since
+        name, since = next(iter(self._empty[kind].items()), ("", inf))
+        return (name, since) if since < first_since else (first, first_since)
 
     def _is_still_empty(self, since: float, name: str) -> bool:
         room = self._rooms.get(name) or self._dormant.get(name)
         if isinstance(room, Room):
-            return room.empty_since == since and not room.transactions
+            return room.empty_since == since
         return room is not None
 
     @property
@@ -256,6 +259,9 @@ class RoomRegistry:
     def await_transactions(self, room: Room) -> None:
         """Store a room that ends with its transactions, and keep it out of the search for idle rooms."""
         self._empty[room.kind].pop(room.name, None)
+        # An entry deeper in the heap brings the room back here when it expires.
+        if (stored := self._stored_empty[room.kind]) and stored[0][1] == room.name:
+            heappop(stored)
         self.write(room)
 
     def touch(self, room: Room) -> None:
