@@ -35,7 +35,7 @@ from partition.callbacks.kind_assembly import (
     require_defaults,
 )
 from partition.callbacks.log_attribution import log_as
-from partition.callbacks.login_handlers import is_login_continuation, login_function
+from partition.callbacks.login_handlers import admit_function, is_login_continuation, login_function
 from partition.callbacks.mistakes import report_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
@@ -148,9 +148,8 @@ class _Callbacks:
                 self._about_user(deletion, deletion.function, "an on_delete callback")
             )
         for admission in self._plugin.admissions:
-            self._table.admissions.append(
-                self._about_user(admission, admission.function, "an admit callback")
-            )
+            function = admit_function(admission.function, admission.name)
+            self._table.admissions.append(self._about_user(admission, function, "an admit callback"))
         for profile in self._plugin.profiles:
             self._table.profiles.append(self._hook(profile, "@plugin.profile"))
         for change in self._plugin.profile_changes:
