@@ -115,13 +115,13 @@ class ImageTables:
         table = self._table_of(oid)
         return 0 if table is None else len(table.rows[oid])
 
-    def is_larger(self, oid: int, size: int) -> bool:
-        """Whether an object is unpacked and has more data than this. Its partition stays idle."""
+    def unpacked_size(self, oid: int) -> int:
+        """Like `size_of`, but 0 for a packed object. Its partition stays idle."""
         for column in self._blocks[oid >> 56]:
             table = column.tables.get(oid >> 48)
             if isinstance(table, Table) and oid in table.rows:
-                return len(table.rows[oid]) > size
-        return False
+                return len(table.rows[oid])
+        return 0
 
     def put(self, images: Iterable[Image], replaced: list[Image] | None = None) -> None:
         """Set the images of objects, and delete those without data. Former images are added to `replaced`.

@@ -25,6 +25,8 @@ Entries = dict[str, set[Any] | None]
 
 IDLE_OBJECT_BYTES = 64 << 10
 """A larger object stays live when it is idle, because players would notice the time that loading it takes."""
+KEPT_IDLE_BYTES = 1 << 20
+"""The total stored size of the large idle objects that stay live. They take up to 30 times as much memory."""
 
 SAMPLED_LIVE_OBJECTS = 4_096
 """How many of the most recent live objects are considered for a sample."""
@@ -53,6 +55,8 @@ class LiveObjects:
         self._live: dict[int, Object] = {}
         self._idle: set[int] = set()
         """The live objects that have not been used since `mark_idle`."""
+        self._kept_idle: dict[int, int] = {}
+        """The stored sizes of the large idle objects that stay live, least recently used first."""
         self._kinds = Kinds()
         self.snapshots: Snapshots | None = None
         """None on a backup."""
@@ -178,7 +182,7 @@ class LiveObjects:
         self._images.mark_idle()
 
     def drop_idle(self, count: int) -> bool:
-        """Drop up to `count` idle live objects, and return whether more remain. Not during a callback."""
+        """Drop up to `count` idle live objects, and return whether more may remain. Not during a callback."""
         if self._retired:
             retired = self._retired[-1]
             for _ in range(min(count, len(retired))):
@@ -186,19 +190,25 @@ class LiveObjects:
             if not retired:
                 self._retired.pop()
             return True
+        if sum(self._kept_idle.values()) > KEPT_IDLE_BYTES:
+            oid = next(iter(self._kept_idle))
+            del self._kept_idle[oid]
+            if oid in self._live and self._can_drop(oid):
+                del self._live[oid]
+            return True  # freeing one large object takes about a millisecond
         if not self._idle:
             return False
         for _ in range(min(count, len(self._idle))):
             oid = self._idle.pop()
-            if (
-                oid in self._live
-                and not self._images.is_larger(oid, IDLE_OBJECT_BYTES)
-                and self._can_drop(oid)
-            ):
+            if oid not in self._live or not self._can_drop(oid):
+                continue
+            if (size := self._images.unpacked_size(oid)) > IDLE_OBJECT_BYTES:
+                self._kept_idle[oid] = size
+            else:
                 del self._live[oid]
         if not self._idle:
             self._live = dict(self._live)  # a dictionary never shrinks by itself
-        return bool(self._idle)
+        return bool(self._idle or self._kept_idle)
 
     def drop_live(self) -> None:
         """Drop all live objects that can be loaded again. Must not be called during a callback."""
@@ -372,6 +382,7 @@ class LiveObjects:
         if live is not None:
             if self._idle:
                 self._idle.discard(oid)
+                self._kept_idle.pop(oid, None)
             return live
         if self.snapshots is not None and self.snapshots.is_converting:
             self.snapshots.open(oid >> 48)

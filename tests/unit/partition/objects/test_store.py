@@ -18,7 +18,7 @@ from partition.callbacks.assembly import assemble
 from partition.objects import indexes
 from partition.objects.indexes import LARGE_OBJECT_BYTES, MARKED_OBJECTS
 from partition.objects.kinds import TRANSIENT, Kinds
-from partition.objects.live_objects import IDLE_OBJECT_BYTES
+from partition.objects.live_objects import IDLE_OBJECT_BYTES, KEPT_IDLE_BYTES
 from partition.objects.store import Store
 from tests.support.tracing import tracing
 
@@ -313,6 +313,18 @@ def test_only_objects_that_were_not_used_are_dropped_as_idle(store: Store) -> No
     drop_idle(store)
     assert store.live(oid(1)) is not idle
     assert store.live(oid(2)) is used and store.live(oid(3)) is new and store.live(oid(4)) is large
+
+
+def test_only_the_most_recently_used_large_objects_stay_live(store: Store) -> None:
+    store.load([image(number, notes="x" * (KEPT_IDLE_BYTES // 3)) for number in range(1, 5)])
+    instances = {}
+    for number in (1, 2, 1, 3, 1, 4):
+        store.mark_idle()
+        instances.setdefault(number, store.live(oid(number)))
+        drop_idle(store)
+    store.mark_idle()
+    drop_idle(store)
+    assert [number for number, live in instances.items() if store.is_live(oid(number), live)] == [1, 4]
 
 
 def test_an_idle_object_stays_live_for_its_transient_values(store: Store) -> None:
