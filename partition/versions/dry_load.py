@@ -1,80 +1,42 @@
-"""Tests in a separate process whether plugins load together and can read the stored objects.
+"""The program that tests whether plugins load together and can read a group's values.
 
 Loading a plugin runs its code, which may crash, hang or exhaust memory, so a worker loads a new version only
-after this dry run. The process reads one MessagePack map from standard input. The last line of its standard
-output is JSON: "error" has the reason or "", and the other keys are the fields of `DryRunResult`.
+after this dry run; see `dry_run`. It answers a `Load`, then any number of `Test`, and then a `Finish`.
 """
 
 from __future__ import annotations
 
-import errno
 import importlib
-import json
 import os
-import re
-import subprocess
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import IO, Final, TypeAlias
 
-import msgpack
-from msgspec import Struct, convert, to_builtins
-from msgspec.structs import asdict
+import msgspec
+from msgspec import Struct
 
 from connserver import system
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S, PROCESS_START_S
-from connserver.plugin.impacts import Impact
-from connserver.plugin.invisible_fields import InvisibleField
+from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S, PLUGIN_TEST_S
+from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.registry import Plugin
-from connserver.plugin.reset_fields import ResetField
 from connserver.plugin.source_lines import plugin_warnings
-from connserver.runtime.memory_needs import spare_for_plugins
+from connserver.protocol.records import pack_record
 from partition.callbacks.assembly import assemble
 from partition.callbacks.kept_speeds import speed_warnings
-from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin, packages_of
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.stored_data import Declared, StoredData, examine, find_dropped, find_resets
-from partition.versions.impact.arguments import Argument, accepts
+from partition.callbacks.stored_data import StoredData
+from partition.versions.compatibility.declarations import Declarations
+from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
 from partition.versions.impact.outline import Outline, outline_of
-from partition.versions.staging import StagedPlugin, with_source_paths
 
-START_TIMEOUT_S = PROCESS_START_S * system.IMPORT_TIME_FACTOR
-LOAD_TIMEOUT_S = PLUGIN_CHECK_S * system.IMPORT_TIME_FACTOR
-
-MAX_STDERR_CHARS = 600
-"""How much of a crashed process's standard error a message quotes."""
-MEMORY_ERRORS = re.compile(
-    r"memory|alloc|failed to map|new thread|SIGSEGV|access violation|SystemError", re.IGNORECASE
-)
-"""The ways in which Python, the dynamic linker and C libraries fail when an allocation is refused."""
-
-
-class DryRunResult(Struct, frozen=True):
-    """What the plugins would do to the group's data.
-
-    `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
-    their values. `dropped` has the fields that their migrations remove. `new_features` says, by
-    plugin, what it does that earlier releases cannot, and `levels` which feature level that needs.
-    """
-
-    invisible: tuple[InvisibleField, ...]
-    outline: Outline
-    dropped: list[Impact]
-    accepted: list[bool]
-    """For each of the `arguments` of `dry_load`."""
-    resets: tuple[ResetField, ...]
-    warnings: tuple[str, ...] = ()
-    new_features: dict[str, str] = {}
-    levels: dict[str, int] = {}
-    needs_newer: tuple[str, ...] = ()
-    """The plugins that use a down migration of a version that was rolled back."""
+LENGTH_BYTES: Final = 4
+READY: Final = b"\n"
+"""Written after the start and before each reply, because the worker can await a byte with a time limit."""
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -85,108 +47,117 @@ class MemoryBudget(Struct, frozen=True):
     folders: list[str]
 
 
-def dry_load(
-    copies: Sequence[tuple[StagedPlugin, StagedPlugin | None]],
-    stored: StoredData,
-    *,
-    needs_login: bool = False,
-    running: Sequence[str] = (),
-    budget: MemoryBudget | None = None,
-    arguments: Sequence[Argument] = (),
-) -> DryRunResult:
-    """Load these plugins, each with its `newer` version, in a separate process.
+class Load(Struct, frozen=True, tag=True):
+    """Load the plugins in these folders, and compare the one that has `changed` with the `old` declarations.
 
-    Raises PluginLoadError if they cannot be used. Blocks for at most START_TIMEOUT_S plus LOAD_TIMEOUT_S.
-    `running` is passed to `assemble`. `budget` is None if the worker has no memory limit.
+    `newer`, `running` and `legacy` are passed to `assemble`. `budget` is None without a memory limit.
     """
-    request = {
-        "plugins": [str(copy.manifest.folder) for copy, _ in copies],
-        "newer": [str(newer.manifest.folder) for _, newer in copies if newer is not None],
-        "images": [_row(image) for image in stored.images],
-        "live": [[_row(sample.image), sample.schema, sample.values] for sample in stored.live],
-        "counts": {kind: dict(counts) for kind, counts in stored.counts.items()},
-        "declared": [asdict(kind) for kind in stored.declared],
-        "fixed": stored.fixed,
-        "speeds": stored.speeds,
-        "arguments": arguments,
-        "now": stored.now,
-        "key_scopes": stored.key_scopes,
-        "needs_login": needs_login,
-        "running": list(running),
-        "budget": budget and asdict(budget),
-    }
-    try:
-        process = _run_process(msgpack.packb(request))
-    except subprocess.TimeoutExpired:
-        raise PluginLoadError(
-            f"the plugin was not loaded within {LOAD_TIMEOUT_S:g} s; do less work when it is imported"
-        ) from None
-    except OSError as error:
-        raise PluginLoadError(
-            f"the plugin could not be validated, because no process could be started: {error.strerror}"
-        ) from None
-    result = _read_result(process)
-    if result["error"]:
-        reason = with_source_paths(result["error"], copies)
-        if budget is not None and MEMORY_ERRORS.search(reason):
-            reason += f"; {spare_for_plugins(budget.spare)}"
-        raise PluginLoadError(reason)
-    return DryRunResult(
-        tuple(map(InvisibleField.of, result.get("invisible", []))),
-        convert(result.get("outline", {}), Outline, str_keys=True),
-        convert(result.get("dropped", []), list[Impact]),
-        result.get("accepted", []),
-        tuple(ResetField(**row) for row in result.get("resets", [])),
-        tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
-        result.get("new_features", {}),
-        result.get("levels", {}),
-        needs_newer=tuple(result.get("needs_newer", [plugin.manifest.name for plugin, _ in copies])),
-    )
+
+    plugins: list[str]
+    newer: list[str]
+    stored: StoredData
+    old: Declarations = Declarations()
+    changed: str = ""
+    needs_login: bool = False
+    running: Sequence[str] = ()
+    legacy: Sequence[str] = ()
+    budget: MemoryBudget | None = None
 
 
-def _run_process(request: bytes) -> subprocess.CompletedProcess[bytes]:
-    """Run the check. Its time limit begins once the interpreter has started, which no plugin can speed up."""
-    command, pipe = [sys.executable, "-P", "-m", "partition.versions.dry_load"], subprocess.PIPE
-    with system.start_process(command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
-        assert process.stdout is not None
+class Test(Struct, frozen=True, tag=True):
+    """Test some items of the scope."""
+
+    items: list[Item]
+
+
+class Finish(Struct, frozen=True, tag=True):
+    """Return the `Verdict`."""
+
+
+Request: TypeAlias = Load | Test | Finish
+
+
+class Loaded(Struct, frozen=True):
+    """The result of `Load`.
+
+    * `features`: by plugin, the feature level that it needs, and what it does that earlier releases cannot.
+    * `needs_newer`: the plugins that use a migration of a version that was rolled back.
+    * `lacks_migrations`: the running version has type migrations that this one has not.
+    * `differences`: the `Conversions.differences` of each plugin that is not a legacy version.
+    """
+
+    outline: Outline
+    scope: Scope
+    warnings: list[str]
+    features: dict[str, tuple[int, str]]
+    needs_newer: list[str]
+    lacks_migrations: bool
+    differences: dict[str, list[str]]
+
+
+class Reply(Struct, frozen=True):
+    """The answer to any request."""
+
+    error: str = ""
+    loaded: Loaded | None = None
+    verdict: Verdict | None = None
+
+
+def write_frame(pipe: IO[bytes], message: Request | Reply) -> None:
+    """Send a message to the other process."""
+    data = pack_record(message)
+    pipe.write(len(data).to_bytes(LENGTH_BYTES) + data)
+    pipe.flush()
+
+
+def read_frame(pipe: IO[bytes]) -> bytes:
+    """Receive a packed message, which is empty or incomplete if the other process has ended."""
+    return pipe.read(int.from_bytes(pipe.read(LENGTH_BYTES)))
+
+
+class Checker:
+    """Answers the requests of one dry run."""
+
+    _scan: Scan
+
+    def answer(self, request: Request) -> Reply:
+        """Execute a request."""
         try:
-            if not system.wait_for_output(process.stdout.fileno(), START_TIMEOUT_S):
-                raise TimeoutError(errno.ETIMEDOUT, f"Python did not start within {START_TIMEOUT_S} s")
-            output = process.communicate(request, LOAD_TIMEOUT_S)
-        except BaseException:
-            system.kill_process_group(process.pid)
-            raise
-    return subprocess.CompletedProcess(command, process.returncode, *output)
+            match request:
+                case Load():
+                    return Reply(loaded=self._load(request))
+                case Test(items):
+                    self._scan.test(items)
+                    return Reply()
+            return Reply(verdict=self._scan.verdict())
+        except PluginLoadError as error:
+            return Reply(str(error).encode(errors="backslashreplace").decode())
+
+    def _load(self, request: Load) -> Loaded:
+        with plugin_warnings() as warnings:
+            table, newer = _import(request)
+        if request.needs_login:
+            table.require_login()
+        stored = request.stored
+        stored.refuse_changed_options(table)
+        self._scan = Scan(request.old, table, stored.counts, request.changed)
+        return Loaded(
+            outline_of(table, stored.entities),
+            self._scan.scope,
+            [*warnings, *speed_warnings(table, stored.speeds)],
+            _features(table),
+            [plugin.name for plugin in newer if table.uses_migrations_of(plugin)],
+            bool(set(request.old.migrations) - set(table.type_migrations)),
+            {name: [*each.differences] for name, each in table.conversions.items() if not each.is_legacy},
+        )
 
 
-def _row(image: Image) -> list[Any]:
-    return [image.oid, image.kind, image.schema, image.data]
-
-
-def _read_result(process: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
-    lines = process.stdout.decode("utf-8", "replace").splitlines()
-    try:
-        reply = json.loads(lines[-1]) if process.returncode == 0 and lines else None
-    except ValueError:
-        reply = None
-    if isinstance(reply, dict) and isinstance(reply.get("error"), str):
-        return reply
-    stderr = process.stderr.decode("utf-8", "replace").strip()[-MAX_STDERR_CHARS:]
-    output = f"; its last output: {stderr}" if stderr else ""
-    exit_reason = system.describe_exit(process.returncode)
-    return {"error": f"the plugin terminated the process in which it was loaded: {exit_reason}{output}"}
-
-
-# --- in the separate process ------------------------------------------------------------------------------
-
-
-def _load(request: dict[str, Any]) -> tuple[PluginTable, list[Plugin]]:
+def _import(request: Load) -> tuple[PluginTable, list[Plugin]]:
     """Import what the worker already has, and then the rest within the memory that it can spare."""
     load = cache(lambda folder: load_plugin(Path(folder)))
     spare = PLUGIN_CHECK_MEMORY_BYTES
-    if request["budget"] is not None:
-        budget = MemoryBudget(**request["budget"])
-        for folder in request["plugins"] + request["newer"]:
+    if (budget := request.budget) is not None:
+        for folder in request.plugins + request.newer:
             if folder in budget.folders:
                 load(folder)
         for name in budget.libraries:
@@ -197,86 +168,57 @@ def _load(request: dict[str, Any]) -> tuple[PluginTable, list[Plugin]]:
     ceiling = used + PLUGIN_CHECK_MEMORY_BYTES
     system.set_memory_limit(used + spare)
     try:
-        plugins, newer = ([load(folder) for folder in request[key]] for key in ("plugins", "newer"))
+        plugins, newer = [*map(load, request.plugins)], [*map(load, request.newer)]
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
-        return assemble(plugins, newer, request["running"]), newer
+        return assemble(plugins, newer, request.running, legacy=request.legacy), newer
     finally:
-        system.set_memory_limit(ceiling)  # the worker does not decode the samples
+        system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
 
 
-def _migrates_for(newer: Plugin, table: PluginTable) -> bool:
-    """Whether the table needs a rolled-back version to read the objects that it has written."""
-    kinds = table.kinds.by_name.values()
-    used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
-    return any(migration.function in used for migration in newer.migrations)
-
-
-def check(request: dict[str, Any]) -> dict[str, Any]:
-    """Load the plugins and read the samples; returns the result for `dry_load`."""
-    try:
-        with plugin_warnings() as warnings:
-            table, newer = _load(request)
-        if request["needs_login"]:
-            table.require_login()
-        stored = StoredData(
-            images=[Image(*row) for row in request["images"]],
-            counts=request["counts"],
-            declared=[Declared(**kind) for kind in request["declared"]],
-            fixed=request["fixed"],
-            now=request["now"],
-            key_scopes=request["key_scopes"],
-            live=[LiveSample(Image(*row), schema, values) for row, schema, values in request["live"]],
-        )
-        invisible = examine(table, stored)
-        resets = [asdict(reset) for reset in find_resets(table, stored)]
-    except PluginLoadError as error:
-        return {"error": str(error)}
-    handlers = *table.declared_internals, *table.client_methods()
-    new_features = table.new_features | {
-        each.plugin: f"{each.name} borrows objects" for each in handlers if each.signature.borrows
+def _features(table: PluginTable) -> dict[str, tuple[int, str]]:
+    handlers, kinds = (*table.declared_internals, *table.client_methods()), table.kinds.by_name.values()
+    by_level = {
+        FeatureLevel.CLUSTER_TIME: table.new_features
+        | {each.plugin: f"{each.name} borrows objects" for each in handlers if each.signature.borrows}
+        | {
+            world.avatar.kind.plugin: f"world {world.name} uses {world.new_features[0]}"
+            for world in table.worlds.values()
+            if world.new_features
+        },
+        FeatureLevel.RETRIES: {
+            each.plugin: f"{each.name} runs in a process"
+            for each in table.backgrounds.values()
+            if each.process_timeout_s
+        }
+        | table.newest_features
+        | {name: f"plugin {name} renames a kind, a method, a map or tiles" for name in table.with_renames},
+        FeatureLevel.UPDATES: {name: f"plugin {name} migrates a type or arguments" for name in table.former_forms}
+        | {
+            kind.plugin: f"a migration of the kind {kind.name} has `converted`"
+            for kind in kinds
+            if any(isinstance(step, DeclaredMigration) and step.converts for step in kind.up.values())
+        },
     }
-    for world in table.worlds.values():
-        if world.new_features:
-            new_features[world.avatar.kind.plugin] = f"world {world.name} uses {world.new_features[0]}"
-    levels = dict.fromkeys(new_features, FeatureLevel.CLUSTER_TIME)
-    for function in table.backgrounds.values():
-        if function.process_timeout_s:
-            new_features[function.plugin] = f"{function.name} runs in a process"
-            levels[function.plugin] = FeatureLevel.RETRIES
-    new_features |= table.newest_features
-    levels |= dict.fromkeys(table.newest_features, FeatureLevel.RETRIES)
-    for name in table.with_renames:
-        new_features[name] = f"plugin {name} renames a kind, a method, a map or tiles"
-        levels[name] = FeatureLevel.RETRIES
-    return {
-        "error": "",
-        "levels": levels,
-        "needs_newer": [plugin.name for plugin in newer if _migrates_for(plugin, table)],
-        "new_features": new_features,
-        "invisible": [field.row() for field in invisible],
-        "outline": to_builtins(outline_of(table, stored.images)),
-        "accepted": accepts(table, request.get("arguments", ())),
-        "dropped": to_builtins(list(find_dropped(table, stored))),
-        "resets": resets,
-        "warnings": [
-            *warnings,
-            *speed_warnings(table, request.get("speeds", {})),
-        ],
-    }
+    return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}
 
 
 def main() -> None:
-    """Read the request from standard input, and write the result to standard output."""
-    output = os.dup(1)
+    """Answer the requests on standard input."""
+    requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # a plugin must not consume requests
     os.dup2(2, 1)  # what a plugin prints goes to standard error
     os.environ["PYTHONBREAKPOINT"] = "0"  # the workers report it
     system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)
-    system.make_disposable(int(LOAD_TIMEOUT_S) + 1)
-    os.write(output, b"\n")  # starts the time limit
-    request = msgpack.unpackb(sys.stdin.buffer.read(), strict_map_key=False)
+    system.make_disposable(int(PLUGIN_CHECK_S * system.IMPORT_TIME_FACTOR) + 1)
+    os.write(replies.fileno(), READY)  # starts the time limit
+    checker, decode = Checker(), msgspec.msgpack.Decoder(Request).decode
     with system.first_oom_victim():
-        os.write(output, json.dumps(check(request)).encode() + b"\n")
+        while frame := read_frame(requests):
+            reply = checker.answer(decode(frame))
+            system.make_disposable(2 * PLUGIN_TEST_S)
+            replies.write(READY)
+            write_frame(replies, reply)
     os._exit(0)  # also ends threads that a plugin has started
 
 

@@ -1,0 +1,66 @@
+"""`PolledCommand`: an admin command that can outlast its request; see `STILL_CHECKING`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from connserver.cluster.admin_api.plugins import STILL_CHECKING
+from connserver.cluster.messages import AdminReply, AdminRequest
+from connserver.errors import PluginLoadError, Retryable
+
+REPORT_INTERVAL_S = 1.0
+ABANDONED_AFTER_S = 5.0
+
+ABANDONED: Final = "the command has stopped waiting for its check"
+
+
+class PolledCommand:
+    """Answers each request with the progress, if there is any, until the last one gets the result."""
+
+    def __init__(self, message: AdminRequest, reply: Callable[[AdminReply], None]) -> None:
+        self.message = message
+        self.progress = ""
+        self.cancellation = ""
+        """Why the next `report` raises."""
+        self._reply = reply
+        self._is_awaited = asyncio.Event()
+        self._is_awaited.set()
+        self._reporter = asyncio.create_task(self._report_progress())
+
+    def resume(self, message: AdminRequest) -> bool:
+        """Take over a request if it repeats the one that has had the last progress."""
+        is_same = (message.command, message.arguments) == (self.message.command, self.message.arguments)
+        if not is_same or self._is_awaited.is_set() or self.cancellation == ABANDONED:
+            return False
+        self.message = message
+        self._is_awaited.set()
+        return True
+
+    def report(self, progress: str) -> None:
+        """Set the progress, or raise PluginLoadError if the command is cancelled."""
+        if self.cancellation:
+            raise PluginLoadError(self.cancellation)
+        self.progress = progress
+
+    async def _report_progress(self) -> None:
+        while await self._wait_for_request():
+            await asyncio.sleep(REPORT_INTERVAL_S)
+            if self.progress:
+                self._is_awaited.clear()
+                self._reply(AdminReply.failure(self.message.number, Retryable(STILL_CHECKING + self.progress)))
+
+    async def _wait_for_request(self) -> bool:
+        if not self._is_awaited.is_set() and self.cancellation != ABANDONED:
+            try:
+                await asyncio.wait_for(self._is_awaited.wait(), ABANDONED_AFTER_S)
+            except TimeoutError:
+                self.cancellation = ABANDONED
+        return self._is_awaited.is_set()
+
+    async def finish(self) -> AdminRequest | None:
+        """Stop reporting, and return the request that awaits the result, unless the operator has left."""
+        self._reporter.cancel()
+        return self.message if await self._wait_for_request() else None

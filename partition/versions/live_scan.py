@@ -1,0 +1,113 @@
+"""`LiveScan`: paces the scan of a plugin change on a primary, which keeps serving.
+
+The dry run tests all values that exist when it starts. The worker itself tests those that are written
+afterwards, once it has imported the new version, and the last of them in the turn in which it switches.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from connserver.cluster.admin_api.plugins import ALL_HARM
+from connserver.errors import PluginLoadError
+from connserver.plugin.impacts import totals
+from connserver.plugin.reset_fields import distinct
+from partition.callbacks.plugin_table import PluginTable
+from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
+from partition.versions.compatibility.values import GroupValues
+from partition.versions.planning import PlannedChange
+
+SLICE_S: Final = 0.005
+CATCH_UP_SLICE_S: Final = 0.02
+"""Longer, because it has to outpace the writes."""
+BATCH_ITEMS: Final = 1_000
+BATCH_BYTES: Final = 256 << 10
+WRITE_BACK_WAIT_S: Final = 5.0
+"""How long a switch waits for a moment in which no object at risk is lent to another group."""
+
+
+class LiveScan:
+    """`report` gets the progress, and cancels the scan by raising."""
+
+    def __init__(self, values: GroupValues, report: Callable[[str], None]) -> None:
+        self.values = values
+        self._loop = asyncio.get_running_loop()
+        self._report = report
+        self._scan: Scan | None = None
+        self._tested = 0
+
+    def batches(self, scope: Scope) -> Iterator[list[Item]]:
+        """Yield all items of the scope. Call it in a thread."""
+        items = self.values.all(scope)
+        while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items), self._loop).result():
+            yield batch
+
+    async def _next_batch(self, items: Iterator[Item]) -> list[Item]:
+        batch, size, deadline = [], 0, time.monotonic() + SLICE_S
+        for item in items:
+            batch.append(item)
+            size += len(item.image.data or b"")
+            if len(batch) >= BATCH_ITEMS or size >= BATCH_BYTES or time.monotonic() > deadline:
+                break
+        total = max(self.values.total, self._tested)
+        self._report(f"{self._tested:,} of {total:,} objects" if batch else "counting other affected data")
+        self._tested += len(batch)
+        return batch
+
+    async def named(self, verdict: Verdict) -> Verdict:
+        """Put players' names into a verdict."""
+        impacts = []
+        for impact in verdict.impacts:
+            impacts.append(self.values.with_names(impact))
+            await asyncio.sleep(0)
+        return replace(verdict, impacts=impacts)
+
+    async def catch_up(self, plan: PlannedChange, table: PluginTable, *, is_last: bool) -> None:
+        """Test what has been written since the dry run. Nothing is written between that and the return."""
+        if not plan.tests_values:
+            return
+        if self._scan is None:
+            self._scan = await asyncio.to_thread(Scan, plan.old, table, self.values.store.counts(), plan.name)
+        give_up_at = time.monotonic() + WRITE_BACK_WAIT_S * is_last
+        while not self._test_slice(self._scan) or (time.monotonic() < give_up_at and self.values.awaits_write_back):
+            self._report("objects that were written meanwhile")
+            await asyncio.sleep(0.001)
+
+    def _test_slice(self, scan: Scan) -> bool:
+        deadline = time.monotonic() + CATCH_UP_SLICE_S
+        for item in self.values.written():
+            scan.test([item])
+            if time.monotonic() > deadline:
+                return not self.values.has_written
+        return True
+
+    def conclude(self, plan: PlannedChange, accepted: Container[str], items: Iterable[Item] = ()) -> PlannedChange:
+        """Test the last items, and add what has been found since the dry run.
+
+        Raises PluginLoadError if the change does harm that is not `accepted`.
+        """
+        if self._scan is None:
+            return plan
+        self._scan.test(items)
+        early, late = plan.verdict, self._scan.findings()
+        known = {(each.text, each.noun): set(each.affected) for each in early.impacts}
+        added = [  # an object that was written again has been counted already
+            replace(each, count=len(set(each.affected) - known.get((each.text, each.noun), set())))
+            if each.affected or (each.text, each.noun) in known
+            else each
+            for each in map(self.values.with_names, late.impacts)
+        ]
+        verdict = replace(early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets))
+        refused = [str(each) for each in verdict.impacts if each.harms and each.text not in accepted]
+        refused += [f"{each.text}." for each in verdict.resets if not (each.is_removed or each.key in accepted)]
+        if refused and ALL_HARM not in accepted:
+            raise PluginLoadError(
+                "the game has written values since the check that the change would harm; correct that, or "
+                f"repeat it with --allow-harm. {' '.join(refused)}"
+            )
+        return replace(plan, verdict=verdict)
