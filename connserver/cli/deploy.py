@@ -22,6 +22,7 @@ from connserver.cli.output import TerminalProgress, echo
 )
 @click.option("--force", is_flag=True, help="Replace a cluster.toml that was edited on the server.")
 @click.option("--allow-deletion", is_flag=True, help="Accept settings and plugins that delete game data.")
+@click.option("--allow-harm", is_flag=True, help="Accept plugins that harm live data; see `plugin check`.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--print", "only_print", is_flag=True, help="Dry run: print the plan without carrying it out.")
 @click.pass_context
@@ -32,6 +33,7 @@ def deploy_command(
     backup: Path | None,
     force: bool,
     allow_deletion: bool,
+    allow_harm: bool,
     yes: bool,
     only_print: bool,
 ) -> int:
@@ -68,4 +70,6 @@ def deploy_command(
         if only_print:
             return 0
         confirm("Deploy now?", yes=yes)
-        return 0 if deploy(plan, server, progress, allow_deletion=allow_deletion) else 1
+        return (
+            0 if deploy(plan, server, progress, allow_deletion=allow_deletion, allow_harm=allow_harm) else 1
+        )

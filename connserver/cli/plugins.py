@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.cli.confirmation import confirm
+from connserver.cli import confirmation
 from connserver.cli.find import admin
-from connserver.cli.host.deletions import announce, yes_option
+from connserver.cli.host import deletions
+from connserver.cli.host.deletions import yes_option
 from connserver.cli.output import (
     Column,
     TerminalProgress,
+    at_terminal,
     console,
     echo,
     json_option,
@@ -25,11 +28,10 @@ from connserver.cli.screen import as_typed
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.admin.plugins.change import DataLossHandlers
+    from connserver.admin.plugins.consent import Risks
     from connserver.admin.plugins.operations import ChangeReport
     from connserver.cluster.admin_api.plugins import WorkerPlugin
     from connserver.config import ClusterConfig
-    from connserver.plugin.reset_fields import ResetField
 
 DIGEST_CHARS: Final = 8
 
@@ -49,6 +51,9 @@ COLUMNS: Final[Sequence[Column[WorkerPlugin]]] = (
 
 groups_option = click.option(
     "--groups", default="all", metavar="all|0,2", show_default=True, help="Partition groups to change."
+)
+allow_harm_option = click.option(
+    "--allow-harm", is_flag=True, help="Go ahead even if live data becomes unreadable or changes its meaning."
 )
 timeout_option = click.option(
     "--handler-timeout-ms",
@@ -147,10 +152,17 @@ def list_command(context: click.Context, as_json: bool) -> None:
 @groups_option
 @timeout_option
 @yes_option
+@allow_harm_option
 @json_option
 @click.pass_context
 def attach_command(
-    context: click.Context, path: str, groups: str, timeout_ms: int | None, yes: bool, as_json: bool
+    context: click.Context,
+    path: str,
+    groups: str,
+    timeout_ms: int | None,
+    yes: bool,
+    allow_harm: bool,
+    as_json: bool,
 ) -> None:
     """Attach a plugin to the running cluster.
 
@@ -166,14 +178,15 @@ def attach_command(
 
     warnings: list[str] = []
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(yes=yes)
+        approve = partial(_approve, yes=yes, allow_harm=allow_harm)
         report = attach_plugin(
             cluster,
             path,
             groups,
             yes,
+            allow_harm,
             timeout_ms=timeout_ms,
-            handlers=handlers,
+            approve=approve,
             warn=warnings.append,
             show=show,
         )
@@ -197,8 +210,7 @@ def detach_command(context: click.Context, name: str, groups: str, as_json: bool
     from connserver.admin.plugins.operations import detach_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(yes=False)
-        report = detach_plugin(cluster, name, groups, handlers=handlers, show=show)
+        report = detach_plugin(cluster, name, groups, approve=_approve, show=show)
     _print_report(report, as_json)
 
 
@@ -208,6 +220,7 @@ def detach_command(context: click.Context, name: str, groups: str, as_json: bool
 @groups_option
 @timeout_option
 @yes_option
+@allow_harm_option
 @json_option
 @click.pass_context
 def reload_command(
@@ -217,6 +230,7 @@ def reload_command(
     groups: str,
     timeout_ms: int | None,
     yes: bool,
+    allow_harm: bool,
     as_json: bool,
 ) -> None:
     """Hot-reload plugin NAME from its directory, or from PATH.
@@ -232,9 +246,9 @@ def reload_command(
     from connserver.admin.plugins.operations import reload_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(yes=yes)
+        approve = partial(_approve, yes=yes, allow_harm=allow_harm)
         report = reload_plugin(
-            cluster, name, path, groups, yes, timeout_ms=timeout_ms, handlers=handlers, show=show
+            cluster, name, path, groups, yes, allow_harm, timeout_ms=timeout_ms, approve=approve, show=show
         )
     _print_report(report, as_json)
 
@@ -248,40 +262,45 @@ def reload_command(
 def check_command(context: click.Context, name: str, path: str | None, groups: str, as_json: bool) -> None:
     """Show what `plugin reload` would do (a dry run).
 
-    Every node and group tests the files against its stored objects, and counts what they would delete, hide
-    or leave without a handler. The exit status is 1 if any of them would reject the plugin.
+    Every group tests the files against its data, and counts what they would delete, harm or hide. Changes
+    that break released clients are listed too. The exit status is 1 if the plugin would be rejected, or would
+    harm stored data.
 
     \b
     Examples:
       cs-cluster plugin check world
       cs-cluster plugin check world ../world-2.1
     """
+    from connserver.admin.plugins.consent import Risks
     from connserver.admin.plugins.operations import check_reload
 
-    with admin(context) as cluster, TerminalProgress() as progress:
-        report = check_reload(cluster, name, path, groups, show=progress.show)
+    with admin(context) as cluster, _rollout_progress() as show:
+        report = check_reload(cluster, name, path, groups, show=show)
     if as_json:
         print_json(report)
-        return
-    verdict = "deletes stored data, and needs confirmation or --yes" if report.deletes else "is possible"
-    echo(f"{_describe_versions(report)} {verdict}")
-    for field in report.invisible:
-        echo(field.text)
-    for line in (*(reset.text for reset in report.resets), *report.deletes, *report.warnings):
-        echo(line)
+    else:
+        echo(f"{_describe_versions(report)} {Risks(report.deletes, report.resets, report.harms).verdict()}")
+        for line in (*(reset.text for reset in report.resets), *report.deletes, *_describe_effects(report)):
+            echo(line)
+    if report.harms:
+        context.exit(1)
 
 
 @plugin_command.command("rollback")
 @click.argument("name")
 @groups_option
 @yes_option
+@allow_harm_option
 @json_option
 @click.pass_context
-def rollback_command(context: click.Context, name: str, groups: str, yes: bool, as_json: bool) -> None:
+def rollback_command(
+    context: click.Context, name: str, groups: str, yes: bool, allow_harm: bool, as_json: bool
+) -> None:
     """Roll plugin NAME back to the version before its last reload.
 
-    The rollback is rejected if that version cannot read the stored objects, or differs between the groups. A
-    second rollback switches forward again.
+    If that version cannot read some stored values, the command lists the affected players and needs
+    confirmation or --allow-harm. It is rejected if that version differs between the groups. A second rollback
+    switches forward again.
 
     \b
     Example:
@@ -290,8 +309,8 @@ def rollback_command(context: click.Context, name: str, groups: str, yes: bool, 
     from connserver.admin.plugins.operations import roll_back_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(yes=yes)
-        report = roll_back_plugin(cluster, name, groups, yes, handlers=handlers, show=show)
+        approve = partial(_approve, yes=yes, allow_harm=allow_harm)
+        report = roll_back_plugin(cluster, name, groups, yes, allow_harm, approve=approve, show=show)
     _print_report(report, as_json)
 
 
@@ -359,28 +378,43 @@ def print_pending_reloads(config: ClusterConfig, reload_command: str) -> None:
 @contextmanager
 def _rollout_progress() -> Iterator[Callable[[str], None]]:
     """Yield a function that shows the current step. After Ctrl-C, print how far the change has come."""
+    from connserver.cluster.admin_api.plugins import STILL_CHECKING
+
+    def log_scan(step: str) -> None:
+        if (
+            STILL_CHECKING in step
+        ):  # it can take minutes, during which `deploy` or a script would seem to hang
+            echo(step, err=True)
+
     try:
         with TerminalProgress() as progress:
-            yield progress.show
+            yield progress.show if at_terminal() else log_scan
     except KeyboardInterrupt as interrupt:
         for note in getattr(interrupt, "__notes__", ()):
             echo(as_typed(note), err=True)
         raise
 
 
-def _announcing_losses(*, yes: bool) -> DataLossHandlers:
-    """Return handlers that print which data a change loses. A script needs --yes to delete stored data."""
-    from connserver.admin.plugins.change import DataLossHandlers
+def _approve(risks: Risks, *, yes: bool = False, allow_harm: bool = False) -> None:
+    """Print the risks of a change, and ask at most one question. With --yes, never ask."""
+    from connserver.admin.plugins.consent import Risks
 
-    def on_deletions(sentences: list[str]) -> None:
-        for sentence in sentences:
-            echo(sentence, err=True)
-        confirm("Change the plugin and delete this data?", yes=yes)
-
-    def on_resets(resets: list[ResetField]) -> None:
-        announce([reset.text for reset in resets], "Change the plugin and lose these values?", yes=yes)
-
-    return DataLossHandlers(on_deletions=on_deletions, on_resets=on_resets)
+    flags = risks.missing_flags(yes=yes, allow_harm=allow_harm)
+    is_open = {
+        "delete this data": risks.deletes and not yes,
+        "harm this data": risks.harms and not allow_harm,
+        "lose these values": risks.resets and not (yes or allow_harm),
+        "break these clients": risks.client_breaks and not yes and deletions.is_attended(),
+    }
+    effects = " and ".join(effect for effect in is_open if is_open[effect])
+    shown = risks if effects else Risks(risks.deletes, risks.resets)  # the report has the rest
+    for line in (*shown.describe_losses(), *shown.client_breaks):
+        echo(line, err=True)
+    question = f"Change the plugin and {effects}?"
+    if flags and (yes or not confirmation.at_terminal()):
+        raise ClusterError(f"{question} Confirm with {' '.join(flags)}")
+    if flags or (effects and deletions.is_attended()):
+        confirmation.ask_or_abort(question)
 
 
 def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] = ()) -> None:
@@ -392,8 +426,14 @@ def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] =
         echo(f"group {', '.join(map(str, report.same))}: nothing to change")
     if report.way_back:
         echo(f"A rollback is impossible once this version has written objects: {report.way_back}")
-    for line in (*(field.text for field in report.invisible), *report.warnings, *warnings):
+    for line in (*_describe_effects(report), *warnings):
         echo(line)
+
+
+def _describe_effects(report: ChangeReport) -> list[str]:
+    with_affected = {harm.text: str(harm) for harm in report.harms}
+    warnings = (with_affected.get(text, text) for text in report.warnings)
+    return [*(field.text for field in report.invisible), *warnings, *report.client_breaks]
 
 
 def _describe_versions(report: ChangeReport) -> str:

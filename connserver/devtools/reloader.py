@@ -15,17 +15,18 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from connserver import system
 from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
+from connserver.admin.operations import ignore
 from connserver.admin.plugins.change import (
-    UNCHANGED,
     Change,
-    DataLossHandlers,
     Rollout,
     WorkerUnavailable,
     all_groups,
     roll_out,
     running_plugins,
 )
+from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Risks
 from connserver.admin.plugins.folders import pack_folder, plugin_name
+from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.admin_api.status import ListRoutes
 from connserver.config import ClusterConfig, Locations
 from connserver.devtools.plugin_output import PluginOutput
@@ -34,7 +35,6 @@ from connserver.errors import OUTCOME_UNKNOWN, ClusterError
 from connserver.limits import COMPILER_TIMEOUT_S
 from connserver.native.build import sources_of
 from connserver.plugin.invisible_fields import InvisibleField
-from connserver.plugin.reset_fields import ResetField
 from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
@@ -51,12 +51,22 @@ INITIAL_SYNC_S: Final = 60.0 * system.IMPORT_TIME_FACTOR
 """The start of `dev` waits this long for the first sync, which then continues in the background."""
 ROLLBACK_WORD: Final = "back"
 """What the developer types to restore the previous version after a reload has made stored data invisible."""
+FORCE_WORD: Final = "force"
+"""What the developer types to load a version that was refused because it harms data."""
 
 T = TypeVar("T")
 
 
 class NotServed(ClusterError):
     """A group has no primary at the moment."""
+
+
+class HarmRefused(ClusterError):
+    """A change of `plugin` lacks only the consent to its harm."""
+
+    def __init__(self, message: str, plugin: str) -> None:
+        super().__init__(message)
+        self.plugin = plugin
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,8 +116,10 @@ class Reloader:
         self._rollback_candidates: Sequence[str] = ()
         """The plugins in which the last reload made data invisible."""
         self._retry: asyncio.Future[None] | None = None
-        """Applies the last save once the workers are back."""
+        """Applies the last save once the workers are back, or after FORCE_WORD."""
         self._rollback: asyncio.Future[None] | None = None
+        self._refused: tuple[Snapshot, str] | None = None
+        """The files and the plugin that FORCE_WORD consents to."""
 
     async def run(self, supervisor: Supervisor) -> None:
         """Watch and reload until cancelled."""
@@ -138,6 +150,15 @@ class Reloader:
         if line == ROLLBACK_WORD and self._rollback_candidates:
             self._rollback = asyncio.ensure_future(self._roll_back(self._rollback_candidates))
             self._rollback_candidates = ()
+        elif line == FORCE_WORD and self._refused:
+            self._retry = asyncio.ensure_future(self._force(*self._refused))
+            self._refused = None
+
+    async def _force(self, files: Snapshot, plugin: str) -> None:
+        try:
+            await self._outside_debugger(partial(self._sync_unless_saved, files, "reloaded", plugin))
+        except ClusterError as error:
+            self._report_failure(error)
 
     async def _sync_at_start(self, supervisor: Supervisor) -> None:
         """Reload the files that were edited while the game was not running."""
@@ -179,7 +200,7 @@ class Reloader:
             )
         self._retry = asyncio.ensure_future(retry())
 
-    async def _sync_unless_saved(self, files: Snapshot, text: str) -> None:
+    async def _sync_unless_saved(self, files: Snapshot, text: str, *forced: str) -> None:
         """Sync and report the result, unless a file is saved in the meantime.
 
         That save may be only half written, and `run` reloads and reports it when it is complete.
@@ -188,7 +209,7 @@ class Reloader:
             async with self._reload_lock:
                 if snapshot(self._folders) != files:
                     return
-                synced = await _in_daemon_thread(self._sync)
+                synced = await _in_daemon_thread(partial(self._sync, *forced))
         except (NotServed, WorkerUnavailable):
             raise
         except ClusterError as error:
@@ -200,7 +221,7 @@ class Reloader:
             self._report_reload(f"{names}: {text}", synced)
 
     async def _reload(self, supervisor: Supervisor, saved_names: Sequence[str]) -> None:
-        files, self._retry = snapshot(self._folders), None
+        files, self._retry, self._refused = snapshot(self._folders), None, None
         may_compile = any(sources_of(folder) for folder in self._folders)
         problem = await supervisor.run_task(CHECK_TASK, CHECK_TIMEOUT_S + may_compile * COMPILER_TIMEOUT_S)
         if problem:
@@ -240,6 +261,13 @@ class Reloader:
             self._reporter.reload(f"{problem}; save again to be sure that your change runs")
         else:
             self._reporter.reload(self._output.not_reloaded(str(problem).removesuffix(UNCHANGED)))
+        if isinstance(problem, HarmRefused) and system.can_read_terminal():
+            self._refused = snapshot(self._folders), problem.plugin
+            self._reporter.reload(f"To load it anyway, type {FORCE_WORD} and press Enter.")
+
+    def _report_scan(self, step: str) -> None:
+        if STILL_CHECKING in step:
+            self._reporter.reload(step)
 
     def _report_reload(self, text: str, synced: Synced) -> None:
         self._output.end_version()
@@ -258,13 +286,14 @@ class Reloader:
     def _switch_to_previous(self, names: Iterable[str]) -> None:
         with self._connect() as admin:
             for name in names:
-                handlers = DataLossHandlers(on_deletions=partial(_reject_deletions, "rollback", name))
-                roll_out(admin, Change(action="rollback", name=name), all_groups(admin), handlers)
+                change = Change(action="rollback", name=name)
+                approve = partial(_refuse_losses, name, ["rollback", name])
+                roll_out(admin, change, all_groups(admin), approve, show=self._report_scan)
 
-    def _sync(self) -> Synced:
+    def _sync(self, *forced: str) -> Synced:
         with self._connect() as admin:
             parked = sum(not call.job for call in list_parked_calls(admin).calls)
-            synced = sync_plugins(admin, self._folders)
+            synced = sync_plugins(admin, self._folders, forced, self._report_scan)
         return replace(synced, parked=parked)
 
     @contextmanager
@@ -281,11 +310,16 @@ class Reloader:
             yield admin
 
 
-def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Synced:
+def sync_plugins(
+    admin: Admin,
+    timeout_ms_by_folder: Mapping[Path, int],
+    forced: Sequence[str] = (),
+    show: Callable[[str], None] = ignore,
+) -> Synced:
     """Make every group run exactly the plugins in these folders, with these handler time limits.
 
     A plugin that was loaded from another folder is reloaded from its current one. Raises ClusterError at the
-    first rejection, and instead of a reload that would delete data, or reset fast or transient fields.
+    first rejection, and instead of a reload that would delete data, or harm it unless the plugin is `forced`.
     """
     groups = all_groups(admin)
     running = running_plugins(admin, groups)
@@ -295,38 +329,45 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
     changed: list[str] = []
     rollouts: dict[str, Rollout] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
-        changed.append(roll_out(admin, Change(action="detach", name=name), groups).name)
+        changed.append(roll_out(admin, Change(action="detach", name=name), groups, show=show).name)
     for name, folder in folders.items():
         package, source, timeout_ms = packages[name], str(folder.resolve()), timeout_ms_by_folder[folder]
-        change = Change(action="reload", name=name, package=package, folder=source, timeout_ms=timeout_ms)
+        change = Change(
+            action="reload",
+            name=name,
+            package=package,
+            folder=source,
+            timeout_ms=timeout_ms,
+            allow_harm=name in forced,
+        )
         copies = [plugin for plugin in running if plugin.name == name]
         outdated = [plugin for plugin in copies if (plugin.digest, plugin.folder) != (package.digest, source)]
         if not copies:
-            handlers = DataLossHandlers(on_deletions=partial(_reject_deletions, "attach", source))
-            rollouts[name] = roll_out(admin, replace(change, action="attach", name=""), groups, handlers)
-        elif outdated:
-            handlers = DataLossHandlers(
-                on_deletions=partial(_reject_deletions, "reload", name),
-                on_resets=partial(_reject_resets, name),
+            approve = partial(_refuse_losses, name, ["attach", source], allow_harm=change.allow_harm)
+            rollouts[name] = roll_out(
+                admin, replace(change, action="attach", name=""), groups, approve, show=show
             )
-            rollouts[name] = roll_out(admin, change, [plugin.group for plugin in outdated], handlers)
+        elif outdated:
+            path = [] if all(plugin.folder == source for plugin in copies) else [source]
+            approve = partial(_refuse_losses, name, ["reload", name, *path], allow_harm=change.allow_harm)
+            rollouts[name] = roll_out(
+                admin, change, [plugin.group for plugin in outdated], approve, show=show
+            )
         if not copies or any(plugin.digest != package.digest for plugin in outdated):
             changed.append(name)
     invisible = {name: rollout.invisible for name, rollout in rollouts.items() if rollout.invisible}
     return Synced(changed, invisible, impacts=[text for each in rollouts.values() for text in each.impacts])
 
 
-def _reject_deletions(action: str, argument: str, sentences: list[str]) -> None:
-    command = f"cs-cluster plugin {action} {system.shell_words(argument)} --yes"
-    raise ClusterError(f"{' '.join(sentences)} To accept the loss, run `{command}`")
-
-
-def _reject_resets(name: str, resets: list[ResetField]) -> None:
-    """Cancel the reload, because saving a file must not wreck a running match by mistake."""
-    if all(reset.is_removed for reset in resets):
-        return
-    problems = ". ".join(reset.text for reset in resets)
-    raise ClusterError(f"{problems}. To accept the loss, run `cs-cluster plugin reload {name} --yes`")
+def _refuse_losses(plugin: str, words: Sequence[str], risks: Risks, *, allow_harm: bool = False) -> None:
+    """Cancel a change that needs consent, because saving a file must not wreck the game by mistake."""
+    if flags := risks.missing_flags(allow_harm=allow_harm):
+        command = f"cs-cluster plugin {system.shell_words(*words, *risks.missing_flags())}"
+        message = (
+            f"{' '.join(risks.describe_losses())} To accept the loss, run `{command}`. To start over "
+            "with empty game data, stop `dev` and run `cs-cluster reset`"
+        )
+        raise HarmRefused(message, plugin) if flags == [ALLOW_HARM] else ClusterError(message)
 
 
 async def _in_daemon_thread(work: Callable[[], T]) -> T:

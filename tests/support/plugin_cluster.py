@@ -8,9 +8,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from connserver.admin.plugins.change import GroupPlugin
+from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.admin_api.status import RoutingTable
 from connserver.cluster.feature_levels import KNOWN
-from connserver.errors import OUTCOME_UNKNOWN_CHECK_FIRST, ClusterError, OutcomeUnknown
+from connserver.errors import OUTCOME_UNKNOWN_CHECK_FIRST, ClusterError, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.ids import even_groups
 from tests.support.admin import FakeAdmin, VirtualClock
@@ -19,6 +20,15 @@ from tests.support.status import NODES, cluster_status, node_status, process_sta
 LIST, CHECK, SWITCH = "worker.plugin.rows", "replica.plugin.check", "worker.plugin.set"
 PRELOAD = "replica.plugin.preload"
 RESET = {"kind": "toy", "field": "parts", "text": "kind toy: the current values of parts do not fit"}
+HARM = {
+    "text": "It cannot read {}.",
+    "noun": "toy",
+    "count": 2,
+    "deletes": False,
+    "is_partial": False,
+    "harms": True,
+    "affected": ["user ann"],
+}
 
 
 class PluginCluster(FakeAdmin):
@@ -58,6 +68,19 @@ class PluginCluster(FakeAdmin):
     def switched_groups(self) -> list[int]:
         return [group for command, group, _ in self.requests if command == SWITCH]
 
+    def scan_for(self, seconds: int, scanning: str, then: ClusterError | None = None) -> None:
+        """Let the primary of group 0 answer a command with its progress, and `then` fail once."""
+        errors = [Retryable(f"{STILL_CHECKING}{second} of {seconds} objects") for second in range(seconds)]
+        pending = iter([*errors, then])
+
+        def scan(command: str, arguments: dict[str, Any]) -> None:
+            is_scanning = command == scanning and self.requests[-1][1:] == (0, "n1")
+            if is_scanning and (error := next(pending, None)):
+                self.clock.sleep(1)
+                raise error
+
+        self.on_request = scan
+
     def set_worker(self, group: int, node: str, **fields: object) -> None:
         self.workers[group, node] = replace(self.workers[group, node], **fields)
 
@@ -88,7 +111,7 @@ class PluginCluster(FakeAdmin):
             plugins = [row for row in self.plugins if row.group == group]
             listing = {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
             return listing | {"is_changing": self.is_changing}
-        assert arguments["revision"] == 4
+        assert arguments.get("revision") == (None if arguments["action"] == "announce" else 4)
         plan = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4, **self.plan_extras}
         plan["invisible"] = [field.row() for field in self.invisible]
         return plan | ({"way_back": "", "paths": ["POST /ring"]} if command == SWITCH else {})

@@ -29,11 +29,13 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `files`: the SHA-256 of every file, including those that the server already has.
     * `secrets`: files that are created if they are missing, and never replaced or removed.
     * `allow_deletion`: the new settings and plugins may delete game data.
+    * `allow_harm`: the new plugins may harm it.
     """
 
     files: dict[str, str]
     secrets: list[str]
     allow_deletion: bool
+    allow_harm: bool = False
 
 
 class Record(Struct, frozen=True):

@@ -35,13 +35,15 @@ Entry = tuple[str, Path | bytes, int]
 """The name, content and mode of a file in the archive."""
 
 
-def deploy(plan: Plan, server: Server, progress: Progress, *, allow_deletion: bool) -> bool:
+def deploy(
+    plan: Plan, server: Server, progress: Progress, *, allow_deletion: bool, allow_harm: bool = False
+) -> bool:
     """Return whether the server reports success; otherwise it has said why. Raises ClusterError."""
     for file in plan.secrets.values():
         if not file.exists():
             generate_secret(file)
     upload = f"{plan.home}/{UPLOADS}/{token_hex(6)}"
-    entries = list(_entries(plan, allow_deletion=allow_deletion))
+    entries = list(_entries(plan, allow_deletion=allow_deletion, allow_harm=allow_harm))
     prepare = ["sh", "-c", RECEIVE, upload, "prepare", plan.environment, *plan.packages]
     if not server.run(prepare, progress.say, partial(_send, entries, progress)):
         raise ClusterError("the new version was not deployed; see above. Nothing that runs was changed")
@@ -58,9 +60,11 @@ def deploy(plan: Plan, server: Server, progress: Progress, *, allow_deletion: bo
         raise
 
 
-def _entries(plan: Plan, *, allow_deletion: bool) -> Iterator[Entry]:
+def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:
     secrets = sorted({*plan.files.secrets, *plan.secrets})
-    manifest = Manifest(files=plan.digests, secrets=secrets, allow_deletion=allow_deletion)
+    manifest = Manifest(
+        files=plan.digests, secrets=secrets, allow_deletion=allow_deletion, allow_harm=allow_harm
+    )
     yield MANIFEST, msgspec.json.encode(manifest), PUBLIC
     yield "install.sh", script("install.sh").encode(), PUBLIC
     yield from ((f"{GAME}/{name}", plan.files.public[name], PUBLIC) for name in plan.changed)

@@ -4,6 +4,8 @@
   rejects it, nothing is changed.
 * Then every worker imports the new version, one at a time and backups first. A version that ends a worker
   despite the check therefore ends only one, and has not been stored when that worker restarts.
+* The operator's consent travels with the change, so a primary can refuse harm that arose after the check.
+* Groups that switch later, or not at all, first get the migrations they need for the new version's calls.
 * A rollback ignores backups that are down, and waits for a crashed primary to be retried, because it is the
   remedy for a version that keeps crashing workers.
 * If a worker crashes during the switch, its successor is asked whether the change committed. If not, only a
@@ -15,21 +17,30 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 from msgspec.structs import asdict, replace
 
 from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
+from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Approve, Harm, Risks, require_consent
+from connserver.admin.plugins.retries import (
+    RETRY_INTERVAL_S,
+    call_with_progress,
+    wait_until_served,
+    with_retries,
+)
 from connserver.admin.plugins.workers import describe_loss, loss_advice, ready_workers, worker_of
-from connserver.admin.polling import attempts, retry, until
+from connserver.admin.polling import attempts, until
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.plugins import (
+    ALL_HARM,
     ChangePlugin,
     CheckPluginChange,
     GroupPlugins,
@@ -50,20 +61,9 @@ from connserver.plugin.reset_fields import ResetField, distinct
 from connserver.plugin.retention import room_retention
 from connserver.protocol.ids import Groups, object_id
 
-UNCHANGED: Final = "; nothing was changed"
-"""The end of the message of an error that left all groups as they were."""
-
-NEEDS_CONSENT: Final = "This deletion needs your consent"
-"""The console recognizes this part of an error, and then offers to confirm."""
-
-MAX_CRASHES: Final = 1
-"""How many worker crashes a request is retried after, if it runs no new code in the worker."""
-FAILOVER_TIMEOUT_S: Final = 10.0
 CRASH_LOOP_TIMEOUT_S: Final = 45.0
 """Longer than a supervisor waits before it retries a worker that keeps crashing."""
-RETRY_INTERVAL_S: Final = 0.05
-
-T = TypeVar("T")
+PREVIEW_TIMEOUT_S: Final = 10.0
 
 
 class WorkerUnavailable(ClusterError):
@@ -80,6 +80,10 @@ class Change:
     folder: str = ""
     """The folder that the package was read from."""
     timeout_ms: int | None = None
+    allow_harm: bool = False
+    """Whether primaries also accept harm that arises after the check."""
+    accepted: tuple[str, ...] = ()
+    """The harms and resets that were approved. `roll_out` fills this in."""
 
     def request(self, group: int, revision: int) -> ChangePlugin:
         """Return the request that applies this change to one revision of a group's plugin set."""
@@ -93,22 +97,10 @@ class Change:
             revision=revision,
         )
 
-
-def _refuse_deletions(sentences: list[str]) -> None:
-    raise ClusterError(f"{' '.join(sentences)} {NEEDS_CONSENT}{UNCHANGED}")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DataLossHandlers:
-    """Callbacks that run before the first group switches, if the change loses data. Raising cancels it."""
-
-    on_deletions: Callable[[list[str]], None] = _refuse_deletions
-    """Gets sentences about the stored data that will be deleted. Returning is the consent to that."""
-    on_resets: Callable[[list[ResetField]], None] = lambda fields: None
-    """Gets the fast and transient fields that will lose their values."""
-
-
-NO_HANDLERS: Final = DataLossHandlers()
+    def approved_request(self, group: int, plan: PluginPlan) -> ChangePlugin:
+        """Return the request with the operator's consent, which workers up to release 0.6.0 would reject."""
+        accepted = (ALL_HARM, *self.accepted) if self.allow_harm else self.accepted
+        return replace(self.request(group, plan.revision), accepted=accepted if plan.tests_values else ())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,10 +117,9 @@ class Rollout:
     """Why a rollback is impossible once the new version has written objects, or ""."""
     took_ms: int
     invisible: list[InvisibleField]
-    resets: list[ResetField]
-    deletes: list[str]
+    risks: Risks
     impacts: list[str]
-    """What else it does to stored data, which needs no consent."""
+    """What it does to stored data, apart from deletions."""
     warnings: list[str]
     unreachable_routes: list[str]
     """The HTTP routes of a plugin that was attached to only some of the groups."""
@@ -177,14 +168,14 @@ def roll_out(
     admin: Admin,
     change: Change,
     groups: Sequence[int],
-    handlers: DataLossHandlers = NO_HANDLERS,
+    approve: Approve = require_consent,
     *,
     dry_run: bool = False,
     show: Callable[[str], None] = ignore,
 ) -> Rollout:
     """Make a change in these groups. After a ClusterError nothing has changed, unless its message says so.
 
-    `show` gets the current step, and "" before a handler is called.
+    `show` gets the current step, and "" before `approve` is called. A dry run needs no approval.
     """
     started_at, group_count = admin.clock.monotonic(), len(admin.groups)
     _check_size(admin, change)
@@ -196,16 +187,25 @@ def roll_out(
     for group in (group for group in groups if group not in skipped):
         show(f"checking the {change.action} in group {group}")
         with nullcontext() if dry_run else _before_switching(change, groups):
-            plans[group] = _check(admin, change, group, checked_nodes)
+            plans[group] = _check(admin, change, group, checked_nodes, show)
     show("")
     _refuse_diverging_rollback(change, plans)
-    impacts = _impacts(plans.values())
-    if (deletes := deletions(impacts)) and not dry_run:
-        handlers.on_deletions(deletes)
-    resets = distinct(ResetField(**asdict(reset)) for plan in plans.values() for reset in plan.resets)
-    if resets:
-        handlers.on_resets(resets)
-    switched = [] if dry_run else _switch_all(admin, change, plans, group_count, show)
+    canary_impacts = _canary_impacts(admin, change, plans)
+    impacts = [*_impacts(plans.values()), *canary_impacts]
+    risks = _risks(list(plans.values()), impacts)
+    switched: list[PluginChanged] = []
+    if not dry_run:
+        # A detach keeps all stored data, and removes the plugin's fields and methods on purpose.
+        removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
+        approve(removals if change.action == "detach" else risks)
+        accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
+        switched = _switch_all(
+            admin, dataclasses.replace(change, accepted=accepted), plans, group_count, show
+        )
+        # Players have kept writing since the check, so only the switch knows who was harmed.
+        harms = [impact for impact in (*_impacts(switched), *canary_impacts) if impact.harms]
+        impacts = [*harms, *(impact for impact in impacts if not impact.harms)]
+        risks = _risks([*plans.values(), *switched], impacts)
     results: Sequence[PluginPlan] = switched or list(plans.values())
     is_partial_attach = change.action == "attach" and len(groups) < len(admin.groups)
     return Rollout(
@@ -217,8 +217,7 @@ def roll_out(
         rollback_problem=next((result.way_back for result in switched if result.way_back), ""),
         took_ms=round((admin.clock.monotonic() - started_at) * 1000),
         invisible=_invisible_fields(results),
-        resets=resets,
-        deletes=deletes,
+        risks=risks,
         impacts=[str(impact) for impact in impacts if not impact.deletes],
         warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
@@ -226,22 +225,48 @@ def roll_out(
 
 
 def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
-    """Describe what a change would do to the stored data of the first of these groups.
+    """Describe what a change would do to the stored data of these groups.
 
-    Raises ClusterError if the change would be rejected. This is cheaper than a dry run: it asks only the
-    first group's primary, and one primary for each kind with fixed options that has objects elsewhere.
+    Raises ClusterError if the change would be rejected, and TimeoutError rather than wait for a long scan.
+    This is cheaper than a dry run. Unless the verdict depends on each group's values, it asks only the first
+    group's primary, and one primary for each kind with fixed options that has objects elsewhere.
     """
+    deadline = admin.clock.monotonic() + PREVIEW_TIMEOUT_S
+
+    def check_deadline(progress: str = "") -> None:
+        if admin.clock.monotonic() >= deadline:
+            raise TimeoutError
+
     first, *others = groups
     all_nodes = {node.name for node in admin.call(GetStatus()).nodes}
-    plan = _check(admin, change, first, all_nodes)
-    group_by_kind = {kind: group for group in others for kind in _read_plugin_set(admin, group).fixed_kinds}
-    for group in set(group_by_kind.values()):
-        _check(admin, change, group, all_nodes)
-    invisible, impacts = _invisible_fields([plan]), _impacts([plan])
-    if others:
+    plans = [_check(admin, change, first, all_nodes, check_deadline)]
+    if not plans[0].tests_values:
+        by_kind = {kind: group for group in others for kind in _read_plugin_set(admin, group).fixed_kinds}
+        others = sorted(set(by_kind.values()))
+    for group in others:
+        check_deadline()
+        plans.append(_check(admin, change, group, all_nodes, check_deadline))
+    invisible, impacts = _invisible_fields(plans), _impacts(plans)
+    if len(plans) < len(groups):
         invisible = [replace(field, objects=None) for field in invisible]
         impacts = [replace(impact, is_partial=True) for impact in impacts]
-    return [*(f"then {field}" for field in invisible), *map(str, impacts)]
+    risks = _risks(plans, impacts)
+    return [
+        *([f"that {risks.verdict()}"] if risks.missing_flags() else []),
+        *(f"then {field}" for field in invisible),
+        *(reset.text for reset in risks.resets),
+        *map(str, impacts),
+        *risks.client_breaks,
+    ]
+
+
+def _risks(plans: Sequence[PluginPlan], impacts: Sequence[Impact]) -> Risks:
+    return Risks(
+        deletes=deletions(impacts),
+        resets=distinct(ResetField(**asdict(reset)) for plan in plans for reset in plan.resets),
+        harms=[Harm(str(impact), impact.count, impact.affected) for impact in impacts if impact.harms],
+        client_breaks=sorted({text for plan in plans for text in plan.client_breaks}),
+    )
 
 
 def _impacts(plans: Iterable[PluginPlan]) -> list[Impact]:
@@ -284,12 +309,14 @@ def _groups_with_change(admin: Admin, change: Change, groups: Sequence[int]) -> 
     return [] if changed == set(groups) else sorted(changed)
 
 
-def _check(admin: Admin, change: Change, group: int, checked_nodes: set[str]) -> PluginPlan:
+def _check(
+    admin: Admin, change: Change, group: int, checked_nodes: set[str], show: Callable[[str], None] = ignore
+) -> PluginPlan:
     """Check a change on the group's primary and on its backups outside `checked_nodes`, which it extends.
 
     Returns the primary's plan.
     """
-    _wait_until_served(admin, group)
+    wait_until_served(admin, group)
     route = route_of(admin, group)
     if route.state != "ready":
         raise WorkerUnavailable(f"group {group} is {route.state}: {route.reason}{UNCHANGED}")
@@ -301,8 +328,9 @@ def _check(admin: Admin, change: Change, group: int, checked_nodes: set[str]) ->
     # Given the revision, a backup that has not yet applied the previous change asks for a retry.
     arguments = asdict(change.request(group, _read_plugin_set(admin, group).revision))
     for node in [*backups, route.node]:
+        request = CheckPluginChange(node=node, **arguments)
         try:
-            plan = _with_retries(admin, group, partial(admin.call, CheckPluginChange(node=node, **arguments)))
+            plan = with_retries(admin, group, partial(call_with_progress, admin, group, request, show))
         except ClusterError as error:
             raise _unchanged(error, f"group {group} on {node}") from None
         checked_nodes.add(node)
@@ -326,7 +354,7 @@ def _refuse_diverging_rollback(change: Change, plans: dict[int, PluginPlan]) -> 
 
 def _read_plugin_set(admin: Admin, group: int) -> GroupPlugins:
     try:
-        return _with_retries(admin, group, lambda: admin.call(ListGroupPlugins(group=group)))
+        return with_retries(admin, group, lambda: admin.call(ListGroupPlugins(group=group)))
     except ClusterError as error:
         raise _unchanged(error, f"while reading the plugins of group {group}") from None
 
@@ -338,6 +366,45 @@ def _unchanged(error: ClusterError, where: str) -> ClusterError:
     return kind(f"{reason} ({where}){UNCHANGED}")
 
 
+# --- groups that run different versions ---
+
+
+def _other_versions(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> dict[int, str]:
+    """Return the digest of each group in the cluster that runs another version than the new one."""
+    groups, plan = all_groups(admin), next(iter(plans.values()))
+    if change.action == "rollback":  # it can be urgent, so it does not depend on groups that it leaves alone
+        groups = [group for group in groups if group in plans or route_of(admin, group).state == "ready"]
+    plugins = running_plugins(admin, groups)
+    return {
+        each.group: each.digest for each in plugins if each.name == plan.name and each.digest != plan.digest
+    }
+
+
+def _canary_impacts(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> list[Impact]:
+    """Return what happens to calls between groups, if a group keeps a version that the change replaces."""
+    impacts = {row.text: Impact(**asdict(row)) for plan in plans.values() for row in plan.canary_impacts}
+    digests = _other_versions(admin, change, plans) if impacts else {}
+    kept = {digest for group, digest in digests.items() if group not in plans}
+    return list(impacts.values()) if any(digests.get(group) in kept for group in plans) else []
+
+
+def _announce(
+    admin: Admin, change: Change, plans: dict[int, PluginPlan], show: Callable[[str], None]
+) -> None:
+    """Give the new version's migrations to every group that can get its calls while running another."""
+    first, plan = next(iter(plans.items()))
+    for group in sorted(_other_versions(admin, change, plans).keys() - {first}):
+        show(step := f"announcing the new version to group {group}")
+        code = change.package.data if change.package else b""
+        request = ChangePlugin(
+            group=group, action="announce", name=plan.name, code=code, folder=change.folder
+        )
+        try:
+            with_retries(admin, group, partial(call_with_progress, admin, group, request, show))
+        except ClusterError as error:
+            raise _unchanged(error, f"while {step}") from None
+
+
 # --- preloading ---
 
 
@@ -345,9 +412,14 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
     """Have each worker of a group import the new version, and stop at the first that cannot."""
     if change.action == "detach" or admin.call(GetStatus()).level < FeatureLevel.CLUSTER_TIME:
         return
-    arguments = asdict(change.request(group, plan.revision))
+    arguments = asdict(change.approved_request(group, plan))
     loaded: set[tuple[str, int]] = set()
-    where = f"group {group}"
+    where, sent_at = f"group {group}", 0.0
+
+    def before_sending(step: str) -> None:
+        nonlocal sent_at
+        sent_at = admin.clock.monotonic()
+        show(step)
 
     def load_next() -> bool:
         nonlocal where
@@ -358,16 +430,19 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
             waiting = [each for each in waiting if each.node not in dict(loaded)]
         if not waiting:
             return False
-        worker, sent_at = waiting[0], admin.clock.monotonic()
+        worker = waiting[0]
         if any(node == worker.node for node, _ in loaded):  # a thread of the version may have ended it
             raise ClusterError(
                 f"worker {worker.name} was restarted just after it had loaded the requested version. "
                 f"{loss_advice(worker)}"
             )
         where += f" on {worker.node}"
-        show(f"loading the new version in {where}")
+        request = PreloadPluginChange(node=worker.node, **arguments)
+        if worker.node != route_of(admin, group).node:  # a backup tests no values, and may run release 0.6.0
+            request = replace(request, accepted=())
+        before_sending(f"loading the new version in {where}")
         try:
-            admin.call(PreloadPluginChange(node=worker.node, **arguments))
+            call_with_progress(admin, group, request, before_sending)
         except OutcomeUnknown:
             raise ClusterError(
                 describe_loss(admin, group, worker, admin.clock.monotonic() - sent_at)
@@ -376,7 +451,7 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         return True
 
     try:
-        while _with_retries(admin, group, load_next):
+        while with_retries(admin, group, load_next):
             pass
     except ClusterError as error:
         raise _unchanged(error, where) from None
@@ -392,9 +467,11 @@ def _switch_all(
 
     `group_count` is the number of groups before the check. Newer groups that lack the change join `plans`.
     """
-    for group, plan in plans.items():
-        with _before_switching(change, list(plans)):
+    with _before_switching(change, list(plans)):
+        for group, plan in plans.items():
             _preload(admin, change, group, plan, show)
+        if any(plan.needs_announcement for plan in plans.values()):
+            _announce(admin, change, plans, show)
     switched: list[PluginChanged] = []
     while len(switched) < len(plans):
         groups = list(plans)
@@ -405,7 +482,7 @@ def _switch_all(
             try:
                 if group >= group_count:
                     _preload(admin, change, group, plans[group], show)
-                switched.append(_switch(admin, change, group, plans[group]))
+                switched.append(_switch(admin, change, group, plans[group], show))
             except KeyboardInterrupt as interrupt:
                 unknown = OutcomeUnknown("Interrupted; `cs-cluster plugin list` shows what runs")
                 interrupt.add_note(str(_partial_failure(change, groups, len(switched), unknown)))
@@ -432,7 +509,9 @@ def _add_split_groups(admin: Admin, plans: dict[int, PluginPlan], group_count: i
             plans[child] = plans[parent]
 
 
-def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> PluginChanged:
+def _switch(
+    admin: Admin, change: Change, group: int, plan: PluginPlan, show: Callable[[str], None]
+) -> PluginChanged:
     """Make the change in one group exactly once. Workers reject it unless they have the plan's revision."""
     was_sent = False
     lost: tuple[Route, ProcessStatus] | None = None
@@ -448,14 +527,14 @@ def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> Plugi
         worker = worker_of(admin.call(GetStatus()), route.node, group)
         was_sent = True
         try:
-            return admin.call(change.request(group, plan.revision))
+            return call_with_progress(admin, group, change.approved_request(group, plan), show)
         except OutcomeUnknown:
             if worker is not None and change.action != "detach":
                 lost = route, worker
             raise
 
     try:
-        return _with_retries(admin, group, attempt)
+        return with_retries(admin, group, attempt)
     except OutcomeUnknown as error:
         raise OutcomeUnknown(f"{error} (group {group}; `cs-cluster plugin list` shows what runs)") from None
     except ClusterError as error:
@@ -505,24 +584,13 @@ def _continuation(change: Change, groups: Sequence[int]) -> str:
         arguments += f" {system.shell_words(change.folder)}"
     if change.timeout_ms is not None:
         arguments += f" --handler-timeout-ms {change.timeout_ms}"
+    if change.allow_harm:
+        arguments += f" {ALLOW_HARM}"
     remaining = ",".join(map(str, groups))
     return f"Continue with `cs-cluster plugin {change.action} {arguments} --groups {remaining}`"
 
 
 # --- failovers ---
-
-
-def _with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
-    """Send an idempotent request, and retry it during a failover and after MAX_CRASHES worker crashes."""
-
-    def send() -> T:
-        _wait_until_served(admin, group)
-        return request()  # Retryable if, for example, the routing table still names a worker that has exited
-
-    for _ in range(MAX_CRASHES):
-        with suppress(OutcomeUnknown):
-            return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
-    return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
 
 
 def _wait_for_primaries(admin: Admin, groups: Sequence[int], show: Callable[[str], None]) -> None:
@@ -533,7 +601,3 @@ def _wait_for_primaries(admin: Admin, groups: Sequence[int], show: Callable[[str
         return unserved is None
 
     until(admin.clock, are_served, CRASH_LOOP_TIMEOUT_S)
-
-
-def _wait_until_served(admin: Admin, group: int) -> None:
-    until(admin.clock, lambda: route_of(admin, group).state == "ready", FAILOVER_TIMEOUT_S)

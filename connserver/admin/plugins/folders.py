@@ -12,13 +12,13 @@ from pathlib import Path
 from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import (
-    UNCHANGED,
     Change,
     all_groups,
     parse_groups,
     preview,
     running_plugins,
 )
+from connserver.admin.plugins.consent import UNCHANGED
 from connserver.cluster.admin_api.plugins import PluginRow
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, PluginLoadError
@@ -146,13 +146,16 @@ def describe_pending_reloads(admin: Admin, folders: Iterable[Path], reload_comma
                 "loads them"
             )
             change = Change(action="reload", name=name, package=package, folder=str(folder.resolve()))
-            lines += _describe_effects(admin, change, outdated_groups)
+            check_command = f"{reload_command.removesuffix('reload')}check {arguments}"
+            lines += _describe_effects(admin, change, outdated_groups, check_command)
     return lines
 
 
-def _describe_effects(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
+def _describe_effects(admin: Admin, change: Change, groups: Sequence[int], check_command: str) -> list[str]:
     """Describe why a reload would be rejected, or else what it would do to stored data."""
     try:
         return [f"  {line}" for line in preview(admin, change, groups)]
     except ClusterError as error:
         return [f"  but that would fail: {str(error).removesuffix(UNCHANGED)}"]
+    except TimeoutError:
+        return [f"  testing them against the stored data takes longer; run `{check_command}` first"]

@@ -1,12 +1,14 @@
 """Lists, attaches, reloads, rolls back and detaches plugins, and ends quarantines.
 
-`groups` is "all", or comma-separated numbers such as "0,2". A change that deletes stored data is refused,
-unless `yes` is true or `handlers` obtain the consent.
+`groups` is "all", or comma-separated numbers such as "0,2". A change that deletes stored data needs `yes`,
+and one that harms it needs `allow_harm`, unless `approve` obtains the consent.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
+from functools import partial
 
 from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
@@ -14,14 +16,13 @@ from msgspec.structs import replace
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.plugins.change import (
-    NO_HANDLERS,
     Change,
-    DataLossHandlers,
     Rollout,
     all_groups,
     parse_groups,
     roll_out,
 )
+from connserver.admin.plugins.consent import Approve, Harm, require_consent
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
@@ -58,6 +59,9 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
     warnings: list[str] = field(default_factory=list)
     deletes: list[str] = field(default_factory=list)
     """Sentences about the stored data that the change deletes."""
+    harms: list[Harm] = field(default_factory=list)
+    """Their sentences are also among the `warnings`."""
+    client_breaks: list[str] = field(default_factory=list)
 
 
 @operation("plugin.list", VIEWER, Effect.READS)
@@ -73,18 +77,24 @@ def attach_plugin(
     path: Name,
     groups: Name = "all",
     yes: bool = False,
+    allow_harm: bool = False,
     *,
     timeout_ms: int | None = None,
-    handlers: DataLossHandlers | None = None,
+    approve: Approve | None = None,
     warn: Callable[[str], None] = ignore,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Attach the plugin in a directory. `warn` is called if its HTTP routes will not be served."""
     folder = find_folder(path, admin.config)
     change = Change(
-        action="attach", package=pack_folder(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
+        action="attach",
+        package=pack_folder(folder),
+        folder=str(folder.resolve()),
+        timeout_ms=timeout_ms,
+        allow_harm=allow_harm,
     )
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show)
+    approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
     if routes := rollout.unreachable_routes:
         warn(f"{', '.join(routes)}: served only when the plugin is attached to all groups")
     return _report("attach", rollout)
@@ -97,14 +107,16 @@ def reload_plugin(
     path: Name | None = None,
     groups: Name = "all",
     yes: bool = False,
+    allow_harm: bool = False,
     *,
     timeout_ms: int | None = None,
-    handlers: DataLossHandlers | None = None,
+    approve: Approve | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Reload a plugin from `path`, or from its source directory."""
-    change = plan_reload(admin, name, path, groups, timeout_ms)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show)
+    change = dataclasses.replace(plan_reload(admin, name, path, groups, timeout_ms), allow_harm=allow_harm)
+    approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
     return _report("reload", rollout)
 
 
@@ -129,16 +141,16 @@ def roll_back_plugin(
     name: Name,
     groups: Name = "all",
     yes: bool = False,
+    allow_harm: bool = False,
     *,
-    handlers: DataLossHandlers | None = None,
+    approve: Approve | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Switch a plugin to the version that ran before its last reload or rollback."""
-    change = Change(action="rollback", name=name)
-    return _report(
-        "rollback",
-        roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show),
-    )
+    change = Change(action="rollback", name=name, allow_harm=allow_harm)
+    approve = approve or partial(require_consent, yes=yes, allow_harm=allow_harm)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), approve, show=show)
+    return _report("rollback", rollout)
 
 
 @operation("plugin.detach", OPERATOR, Effect.DISRUPTS)
@@ -147,12 +159,12 @@ def detach_plugin(
     name: Name,
     groups: Name = "all",
     *,
-    handlers: DataLossHandlers = NO_HANDLERS,
+    approve: Approve = require_consent,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Detach a plugin. Its objects and timers are kept."""
     change = Change(action="detach", name=name)
-    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), handlers, show=show))
+    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), approve, show=show))
 
 
 @operation("plugin.release", OPERATOR, Effect.CHANGES)
@@ -168,10 +180,6 @@ def release_quarantine(admin: Admin, incident: Name) -> QuarantineReleased:
     return QuarantineReleased(released)
 
 
-def _unattended(yes: bool) -> DataLossHandlers:
-    return DataLossHandlers(on_deletions=ignore) if yes else NO_HANDLERS
-
-
 def _report(action: str, rollout: Rollout) -> ChangeReport:
     return ChangeReport(
         action=action,
@@ -183,7 +191,9 @@ def _report(action: str, rollout: Rollout) -> ChangeReport:
         way_back=rollout.rollback_problem,
         took_ms=rollout.took_ms,
         invisible=[InvisibleFieldRow(**invisible.row()) for invisible in rollout.invisible],
-        deletes=rollout.deletes,
-        resets=rollout.resets,
+        deletes=list(rollout.risks.deletes),
+        resets=list(rollout.risks.resets),
+        harms=list(rollout.risks.harms),
+        client_breaks=list(rollout.risks.client_breaks),
         warnings=[*rollout.impacts, *rollout.warnings],
     )

@@ -7,7 +7,11 @@ import { ActionButton } from "./question.js";
 import { count, duration, listed } from "./words.js";
 
 const MAX_NAMED_WORKERS = 24;
-const consent = { after: "This deletion needs your consent", title: "Delete this data" };
+const MAX_NAMED_AFFECTED = 20;
+const consents = [
+  { after: "This deletion needs your consent", title: "Delete this data", name: "yes" },
+  { after: "This harm needs your consent", title: "Allow this harm", name: "allow_harm" },
+];
 
 /** Groups the rows of `plugin.list` by plugin, and then by version with the workers that run it. */
 export const groupByPlugin = (rows) => {
@@ -25,14 +29,23 @@ export const groupByPlugin = (rows) => {
 };
 
 /** What `plugin.check`, `plugin.reload` and the like report, as a sentence. */
-export const describeChange = ({ plugin, was, now, groups, same, way_back: noWayBack, invisible, deletes = [], warnings = [] }) => [
+export const describeChange = ({
+  plugin, was, now, groups, same, way_back: noWayBack, invisible, deletes = [], warnings = [], resets = [], harms = [], client_breaks: clientBreaks = [],
+}) => [
   groups.length ? `${plugin}: ${listed(was) || "none"} → ${now || "none"} in ${count(groups.length, "group")}.` : "",
   same.length ? `${count(same.length, "group")} already ${same.length === 1 ? "runs" : "run"} this version.` : "",
   noWayBack ? `Rollback is impossible once this version has written objects: ${noWayBack}.` : "",
   ...warnings,
+  describeAffected([...new Set(harms.flatMap(({ affected }) => affected))]),
+  ...resets.map(({ text }) => `${text}.`),
+  ...clientBreaks,
   invisible?.length ? `Stored data that the new version does not declare is kept but hidden: ${invisible.map(nameOf).join(", ")}.` : "",
   ...deletes,
 ].filter(Boolean).join(" ");
+
+const abridged = (names, limit) => listed(names.length > limit ? [...names.slice(0, limit), `${names.length - limit} more`] : names);
+
+const describeAffected = (names) => (names.length ? `Affected: ${abridged(names, MAX_NAMED_AFFECTED)}.` : "");
 
 const nameOf = (item) => (typeof item === "string" ? item : Object.values(item).filter((part) => typeof part === "string").join(" "));
 
@@ -40,12 +53,12 @@ const done = (result) => `${describeChange(result)} Took ${duration(result.took_
 
 const Buttons = ({ plugin: { name, previous }, refresh }) => {
   const reload = {
-    title: `Reload ${name}?`, button: `Reload ${name}`, consent,
+    title: `Reload ${name}?`, button: `Reload ${name}`, consents,
     text: "Clients stay connected. If the new version cannot be loaded, the old one keeps running.",
     prepare: may("plugin.check") ? async () => describeChange(await call("plugin.check", { name })) : undefined,
   };
   const rollback = {
-    title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`, consent,
+    title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`, consents,
     text: "This restores the version from before the last reload. A second rollback switches forward again.",
   };
   const detach = {
@@ -62,7 +75,7 @@ const Buttons = ({ plugin: { name, previous }, refresh }) => {
 
 const Attach = ({ refresh }) => {
   const ask = {
-    title: "Attach a plugin", button: "Attach", consent,
+    title: "Attach a plugin", button: "Attach", consents,
     text: "Every node validates the plugin first. If any node rejects it, nothing changes.",
     fields: [{ name: "path", title: "Directory", hint: "A path on the machine that runs the console." }],
   };
@@ -74,7 +87,7 @@ const Version = ({ entry: { version, digest, state, workers }, isOnly }) => html
     <strong>${version}</strong> <code title="digest of the plugin's files">${digest.slice(0, 8)}</code>
     ${state === "attached" ? "" : html` <span class="off">${state}</span>`}
     <details><summary>${isOnly ? "on all its workers" : `on ${count(workers.length, "worker")}`}</summary>
-      ${listed(workers.length > MAX_NAMED_WORKERS ? [...workers.slice(0, MAX_NAMED_WORKERS), `${workers.length - MAX_NAMED_WORKERS} more`] : workers)}</details>
+      ${abridged(workers, MAX_NAMED_WORKERS)}</details>
   </li>`;
 
 const Plugin = ({ plugin, refresh }) => html`

@@ -13,7 +13,7 @@ const NOTICE_MS = 10_000;
  *   `fields`: [{name, title, value, kind: "text" | "long" | "number" or a list of [value, title], hint}];
  *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
  *   `prepare()`: returns a preview of the effect, as a string;
- *   `consent`: {after, title}: if the action fails with the text `after`, a checkbox offers to repeat it with `yes`.
+ *   `consents`: [{after, title, name}]: if the action fails with the text `after`, a checkbox offers to repeat it with the argument `name`.
  * `done(result)` returns the notice to show, as a string or [text, [link text, URL]]. `then(result)` is called last. */
 export const ActionButton = ({ operation, with: args = {}, ask, done, then, variant = "", label, children }) => {
   if (!may(operation)) return null;
@@ -49,7 +49,7 @@ const Field = ({ name, title, kind = "text", value, hint, change }) => {
 export class ConfirmDialog extends Component {
   state = {
     typed: Object.fromEntries((this.props.fields ?? []).map(({ name, value }) => [name, value ?? ""])),
-    isReady: !this.props.prepare, isBusy: false, preview: "", problem: "", needsConsent: false, yes: false,
+    isReady: !this.props.prepare, isBusy: false, preview: "", problem: "", offered: [], given: {},
   };
 
   componentDidMount() {
@@ -65,19 +65,20 @@ export class ConfirmDialog extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { read = (typed) => typed, consent } = this.props;
+    const { read = (typed) => typed, consents = [] } = this.props;
     this.setState({ isBusy: true, problem: "" });
     try {
-      await runAction(this.props, { ...read(this.state.typed), ...(this.state.yes && { yes: true }) });
+      await runAction(this.props, { ...read(this.state.typed), ...this.state.given });
       this.close();
     } catch (failure) {
-      const needsConsent = Boolean(consent && failure.message.includes(consent.after));
-      this.setState({ isBusy: false, problem: failure.message, needsConsent, yes: false });
+      // A refusal names only what is missing, so a consent that was given must stay available.
+      const offered = consents.filter(({ after, name }) => failure.message.includes(after) || this.state.given[name]);
+      this.setState({ isBusy: false, problem: failure.message, offered, given: {} });
     }
   };
 
-  render({ title, text, button, fields = [], prepare, consent }, { typed, isReady, isBusy, preview, problem, needsConsent, yes }) {
-    const change = (event) => this.setState({ typed: { ...typed, [event.target.name]: event.target.value }, needsConsent: false, yes: false });
+  render({ title, text, button, fields = [], prepare }, { typed, isReady, isBusy, preview, problem, offered, given }) {
+    const change = (event) => this.setState({ typed: { ...typed, [event.target.name]: event.target.value }, offered: [], given: {} });
     return html`
       <dialog ref=${(dialog) => { this.dialog = dialog ?? this.dialog; }} aria-labelledby="question"
         onClose=${() => question.set(null)} onCancel=${(event) => isBusy && event.preventDefault()}>
@@ -88,8 +89,9 @@ export class ConfirmDialog extends Component {
           ${preview && html`<p class="found"><${Message} text=${preview} /></p>`}
           ${fields.map((field) => html`<${Field} key=${field.name} ...${field} value=${typed[field.name]} change=${change} />`)}
           ${problem && html`<${ErrorMessage} text=${problem} />`}
-          ${needsConsent && html`
-            <label><input type="checkbox" checked=${yes} onChange=${() => this.setState({ yes: !yes })} /> ${consent.title}</label>`}
+          ${offered.map(({ name, title: label }) => html`
+            <label key=${name}><input type="checkbox" checked=${Boolean(given[name])}
+              onChange=${() => this.setState({ given: { ...given, [name]: !given[name] } })} /> ${label}</label>`)}
           <div class="buttons">
             <button type="submit" class="main" disabled=${!isReady || isBusy}>${isBusy ? "Working…" : button}</button>
             <button type="button" data-cancel disabled=${isBusy} onClick=${this.close}>Cancel</button>

@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from connserver.admin.plugins.change import NEEDS_CONSENT
+from connserver.admin.plugins.consent import NEEDS_CONSENT
 from tests.console.page import answers
 from tests.console.page.answers import PLAN, alert, change, drilled, status, thing
 from tests.console.page.canned import CannedConsole
@@ -310,18 +310,22 @@ def test_a_refused_action_shows_the_remedy(tab: Tab, console: CannedConsole) -> 
     tab.press("Cancel")
 
 
-def test_a_change_that_deletes_data_asks_again(tab: Tab, console: CannedConsole) -> None:
-    console.refusals["plugin.reload"] = (409, f"It deletes 3 instances. {NEEDS_CONSENT}")
+@pytest.mark.parametrize(("box", "consent"), [(0, "yes"), (1, "allow_harm")])
+def test_deletion_and_harm_each_have_a_checkbox(
+    tab: Tab, console: CannedConsole, box: int, consent: str
+) -> None:
+    console.refusals["plugin.reload"] = (409, f"It deletes 3 instances. {'. '.join(NEEDS_CONSENT.values())}")
     go(tab, "#/plugins")
     tab.press("Reload gems…")
     tab.sees("gems: 1.0 → 1.1 in 4 groups.")
     tab.press("Reload gems")
     tab.sees("Delete this data")
     del console.refusals["plugin.reload"]
-    tab.run("document.querySelector('dialog [type=checkbox]').click()")
+    tab.run(f"document.querySelectorAll('dialog [type=checkbox]')[{box}].click()")
     tab.press("Reload gems")
     tab.sees("Took")
-    assert [sent.get("yes") for name, sent in console.calls if name == "plugin.reload"] == [None, True]
+    refused, repeated = (sent for name, sent in console.calls if name == "plugin.reload")
+    assert consent not in refused and repeated == refused | {consent: True}
 
 
 def test_the_overview_shows_problems_and_moving_groups(tab: Tab, console: CannedConsole) -> None:

@@ -23,6 +23,7 @@ from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.admin.host.database import is_running
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.host.service import ACCOUNT, prepare_account, system_unit, unit_name
+from connserver.admin.plugins.consent import ALLOW_HARM
 from connserver.config import Locations, load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.config.service_unit import ServiceUnit, read_unit
@@ -60,7 +61,7 @@ def _install(game: GameDirectory, new: Commands) -> None:
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
-    converge_game(new, allow_deletion=game.manifest.allow_deletion)
+    converge_game(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
     (game.home / BACKUP).unlink(missing_ok=True)
 
 
@@ -79,7 +80,7 @@ def _update(game: GameDirectory, new: Commands, unit: ServiceUnit) -> None:
         _ensure_service(new, unit.account)
         converge_settings(new)
         require_certificate()  # before the plugins, whose migrations cannot be undone
-        converge_game(new, allow_deletion=game.manifest.allow_deletion)
+        converge_game(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
     except (ConnServerError, OSError) as error:
         print(f"Failed: {error}\nReturning to the previous version")
         try:
@@ -93,16 +94,18 @@ def _update(game: GameDirectory, new: Commands, unit: ServiceUnit) -> None:
 
 
 def _roll_back(game: GameDirectory, old: Commands, new: Commands, account: str) -> None:
+    """Restore the previous version, even if that harms what the new one has written in its short time."""
     game.restore()
     if new != old and _is_running(new):
         # The new plugins may not load without the new libraries, so they must go first.
         with suppress(ClusterError):
             converge_settings(new)
-            converge_game(new)
+            converge_game(new, allow_harm=True)
     _upgrade(old, is_needed=new != old)
     _ensure_service(old, account)
     converge_settings(old)
-    converge_game(old)
+    # Releases up to 0.6.0 lack the flag.
+    converge_game(old, allow_harm=ALLOW_HARM in old.output("plugin", "reload", "--help"))
 
 
 def _is_running(commands: Commands) -> bool:

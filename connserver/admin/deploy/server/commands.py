@@ -51,6 +51,7 @@ class Commands:
         """Use the options of `deploy`, and name the files of an upload as in the developer's directory."""
         if self.directory.parents[1].name == UPLOADS:
             line = line.replace(f"{self.directory}/", "")
+        line = line.replace("Confirm with --allow-harm", "To accept that, deploy with --allow-harm")
         return line.replace("Confirm with --yes", ALLOW_DELETION)
 
     def _start(self, words: tuple[str | Path, ...], *, stderr: int) -> subprocess.Popen[str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.plugins.consent import ALLOW_HARM, YES
 from connserver.admin.plugins.folders import plugin_name
 from connserver.config import ClusterConfig, load_cluster
 from connserver.plugin.package import folder_digest
@@ -24,16 +25,17 @@ def converge_settings(commands: Commands) -> None:
     commands.run("apply", "--yes")
 
 
-def converge_game(commands: Commands, *, allow_deletion: bool = False) -> None:
+def converge_game(commands: Commands, *, allow_deletion: bool = False, allow_harm: bool = False) -> None:
     """Raises ClusterError. The web files come last, because a new page may need the new plugins."""
     config = load_cluster(commands.directory / SETTINGS)
-    _converge_plugins(commands, config, allow_deletion=allow_deletion)
+    consent = [flag for flag, is_given in ((YES, allow_deletion), (ALLOW_HARM, allow_harm)) if is_given]
+    _converge_plugins(commands, config, consent)
     if config.gateway.files is not None:
         print("Publishing the web files")
         commands.output("files", "publish" if public_files(config.gateway.files, config) else "unpublish")
 
 
-def _converge_plugins(commands: Commands, config: ClusterConfig, *, allow_deletion: bool) -> None:
+def _converge_plugins(commands: Commands, config: ClusterConfig, consent: list[str]) -> None:
     groups = {route["group"] for route in commands.ask("routes")["routes"]}
     running: dict[str, dict[int, str]] = defaultdict(dict)
     deployed = set()
@@ -49,7 +51,6 @@ def _converge_plugins(commands: Commands, config: ClusterConfig, *, allow_deleti
         ]:
             print(f"Detaching the plugin {name}")
             commands.run("plugin", "detach", name, _option(obsolete, groups))
-    consent = ["--yes"] if allow_deletion else []
     for name, plugin in wanted.items():
         digest, needed = folder_digest(plugin.path), [group for group in groups if plugin.in_group(group)]
         if outdated := [group for group in needed if running[name].get(group, digest) != digest]:

@@ -7,6 +7,7 @@ from hashlib import sha256
 from importlib import metadata
 from io import BytesIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import Manifest
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server import activation, convergence
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import MARKER
@@ -23,6 +25,7 @@ from connserver.admin.deploy.wheel import build_wheel, installed_files
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
+from tests.support.plugin_folders import plugin_folder
 
 SETTINGS = """\
 [cluster]
@@ -216,3 +219,23 @@ class TestGameDirectory:
         (game.path / "web/same").write_text("edited")
         with pytest.raises(ClusterError, match="web/same has changed"):
             game.stage()
+
+
+@pytest.mark.parametrize("flags", [(), ("--allow-harm",)])
+def test_an_undo_allows_harm_if_the_previous_release_knows_the_flag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...]
+) -> None:
+    folder = plugin_folder(tmp_path, "toys", "")
+    config = Mock(plugins=[Mock(path=folder)], gateway=Mock(files=None))
+    monkeypatch.setattr(convergence, "load_cluster", lambda file: config)
+    monkeypatch.setattr(activation, "_is_running", lambda commands: True)
+    monkeypatch.setattr(activation, "_ensure_service", Mock())
+    rows = [{"name": "toys", "group": 0, "digest": "new", "folder": str(folder)}]
+    old, new = (
+        Mock(directory=tmp_path, python=tmp_path, ask=lambda *words: {"routes": rows, "plugins": rows})
+        for _ in range(2)
+    )
+    old.output.return_value = " ".join(["Options: --yes", *flags])
+    activation._roll_back(Mock(), old, new, "game")
+    new.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", "--allow-harm")
+    old.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", *flags)

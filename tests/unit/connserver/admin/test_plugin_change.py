@@ -106,7 +106,7 @@ def test_a_version_that_ends_a_worker_is_not_sent_again(fatal: str, node: str) -
 def test_no_second_worker_is_risked_after_one_went_down(
     monkeypatch: pytest.MonkeyPatch, fields: dict[str, object], reason: str
 ) -> None:
-    monkeypatch.setattr("connserver.admin.plugins.change.FAILOVER_TIMEOUT_S", 0)
+    monkeypatch.setattr("connserver.admin.plugins.retries.FAILOVER_TIMEOUT_S", 0)
     cluster = PluginCluster(toys="d")
     cluster.on_request = lambda command, _: command == PRELOAD and cluster.set_worker(0, "n2", **fields)
     with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*blocked_plugin.*nothing was changed"):

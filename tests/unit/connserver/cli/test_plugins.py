@@ -13,7 +13,7 @@ from connserver.cli import confirmation, plugins
 from connserver.cli.host import deletions
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError
-from tests.support.plugin_cluster import RESET, PluginCluster
+from tests.support.plugin_cluster import CHECK, HARM, RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
 
@@ -30,24 +30,28 @@ def run_resetting_command(
     monkeypatch.setattr(plugins, "admin", lambda context: cluster)
     if answer is not None:
         monkeypatch.setattr(deletions, "is_attended", lambda: True)
+        monkeypatch.setattr(confirmation, "at_terminal", lambda: True)
     arguments = [str(folder) if word == "PATH" else word for word in line.split()]
-    result = CliRunner().invoke(plugins.plugin_command, arguments, input=answer, catch_exceptions=False)
+    result = CliRunner().invoke(plugins.plugin_command, arguments, input=answer)
+    assert isinstance(result.exception, ClusterError | SystemExit | None)
     return result, bool(cluster.switched_groups)
 
 
 @pytest.mark.parametrize(
     ("line", "answer", "asks", "exit_code"),
     [
-        ("reload toys PATH", None, False, 0),
-        ("rollback toys", None, False, 0),
+        ("reload toys PATH", None, False, 1),
+        ("rollback toys", None, False, 1),
         ("reload toys PATH --yes", "n", False, 0),
-        ("attach PATH", None, False, 0),
+        ("reload toys PATH --allow-harm", "n", False, 0),
+        ("detach toys", None, False, 0),
+        ("attach PATH", None, False, 1),
         ("reload toys PATH", "y", True, 0),
         ("reload toys PATH", "n", True, 1),
         ("rollback toys", "n", True, 1),
     ],
 )
-def test_a_reset_is_printed_and_needs_confirmation_only_at_a_terminal(
+def test_a_reset_is_printed_and_needs_either_consent(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, line: str, answer: str | None, asks: bool, exit_code: int
 ) -> None:
     result, switched = run_resetting_command(monkeypatch, tmp_path, line, answer)
@@ -94,7 +98,7 @@ def test_a_deletion_needs_consent(
 
 
 def test_the_console_and_dev_need_consent_too(deleting: PluginCluster) -> None:
-    with pytest.raises(ClusterError, match=r"4 farms.*plugin reload toys --yes"):
+    with pytest.raises(ClusterError, match=r"4 farms.*plugin reload toys .*next.? --yes"):
         sync_plugins(deleting, {Path("next"): 250})
     with pytest.raises(ClusterError, match=r"4 farms.*needs your consent"):
         roll_back_plugin(deleting, "toys")
@@ -141,6 +145,69 @@ def test_a_declined_change_is_not_in_the_audit_log(monkeypatch: pytest.MonkeyPat
     cluster = PluginCluster(toys="old")
     cluster.plan_extras = {"resets": [RESET]}
     monkeypatch.setattr(plugins, "admin", lambda context: cluster)
-    monkeypatch.setattr(deletions, "is_attended", lambda: True)
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: True)
     assert CliRunner().invoke(plugins.plugin_command, ["rollback", "toys"], input="n").exit_code == 1
     assert cluster.audited == []
+
+
+DELETION = HARM | {"text": "It deletes {}.", "deletes": True, "harms": False}
+BREAK = "Clients still call toys.wind."
+HARMFUL, BREAKING = {"impacts": [HARM]}, {"client_breaks": [BREAK]}
+EVERYTHING = {"impacts": [HARM, DELETION], "resets": [RESET], **BREAKING}
+
+
+@pytest.mark.parametrize("line", ["reload toys next", "rollback toys", "attach next"])
+@pytest.mark.parametrize(
+    ("plan", "flags", "answer", "questions", "switches"),
+    [
+        (HARMFUL, "", None, 0, False),
+        (HARMFUL, "--yes", "y", 0, False),
+        (HARMFUL, "", "n", 1, False),
+        (HARMFUL, "--allow-harm", "n", 0, True),
+        (EVERYTHING, "--allow-harm", None, 0, False),
+        (EVERYTHING, "--allow-harm --yes", None, 0, True),
+        (EVERYTHING, "", "y", 1, True),
+        (BREAKING, "", None, 0, True),
+        (BREAKING, "--yes", "n", 0, True),
+        (BREAKING, "", "n", 1, False),
+        ({"resets": [RESET | {"is_removed": True}]}, "", None, 0, True),
+        ({}, "", "n", 0, True),
+    ],
+)
+def test_each_risk_has_its_own_consent(
+    deleting: PluginCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    line: str,
+    plan: dict[str, object],
+    flags: str,
+    answer: str | None,
+    questions: int,
+    switches: bool,
+) -> None:
+    deleting.plan_extras = plan | {"tests_values": True}
+    accepted: list[str] = []
+    deleting.on_request = lambda command, arguments: accepted.extend(arguments.get("accepted", ()))
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: answer is not None)
+    monkeypatch.setattr(deletions, "is_attended", lambda: answer is not None)
+    result = CliRunner().invoke(plugins.plugin_command, f"{line} {flags}", input=answer)
+    assert bool(deleting.switched_groups) == switches == (result.exit_code == 0)
+    assert result.stderr.count("[y/N]") == questions
+    assert ("It cannot read 4 toys.\n  Affected: user ann." in result.output) == ("impacts" in plan)
+    assert (BREAK in result.output) == ("client_breaks" in plan)
+    assert ("*" in accepted) == (switches and "--allow-harm" in flags)
+
+
+def test_check_reports_progress_and_harm_and_fails(deleting: PluginCluster) -> None:
+    users = [f"user u{number}" for number in range(30)]
+    deleting.plan_extras = {"impacts": [HARM | {"affected": users}], **BREAKING}
+    text = CliRunner().invoke(plugins.plugin_command, "check toys next")
+    verdict, harm, affected, clients = text.stdout.splitlines()
+    assert verdict.endswith("harms live data, and needs confirmation or --allow-harm")
+    assert "u19 and more" in affected and clients == BREAK
+    deleting.scan_for(1, CHECK)
+    result = CliRunner().invoke(plugins.plugin_command, "check toys next --json")
+    report = json.loads(result.stdout)
+    assert report["harms"] == [{"text": harm, "count": 4, "affected": users}]
+    assert (report["warnings"], report["client_breaks"]) == ([harm], [BREAK])
+    assert result.stderr == "group 0: still checking: 0 of 1 objects\n"
+    assert text.exit_code == result.exit_code == 1

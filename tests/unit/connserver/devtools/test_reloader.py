@@ -15,7 +15,7 @@ from connserver.admin.plugins.folders import pack_folder
 from connserver.devtools.reloader import NotServed, Reloader, Synced, sync_plugins
 from connserver.errors import ClusterError, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
-from tests.support.plugin_cluster import RESET, PluginCluster
+from tests.support.plugin_cluster import CHECK, HARM, RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
 
@@ -153,6 +153,41 @@ def test_a_sync_reloads_a_plugin_that_was_loaded_from_another_folder(tmp_path: P
 def test_a_sync_keeps_the_previous_version_instead_of_resetting_a_field(tmp_path: Path) -> None:
     cluster = PluginCluster(toys="old")
     cluster.plan_extras = {"resets": [RESET]}
-    with pytest.raises(ClusterError, match=r"parts do not fit.*`cs-cluster plugin reload toys --yes`"):
+    with pytest.raises(
+        ClusterError, match=r"parts do not fit.*`cs-cluster plugin reload toys .+ --allow-harm`"
+    ):
         sync_plugins(cluster, {plugin_folder(tmp_path, "toys", ""): 250})
     assert not cluster.switched_groups
+
+
+@pytest.mark.parametrize("saves_again", [False, True])
+def test_a_typed_answer_accepts_the_harm_of_the_refused_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, saves_again: bool
+) -> None:
+    monkeypatch.setattr("connserver.system.can_read_terminal", lambda: True)
+    monkeypatch.setattr("connserver.devtools.reloader.list_parked_calls", lambda admin: Mock(calls=[]))
+    cluster, folder = PluginCluster(toys="old"), plugin_folder(tmp_path, "toys", "")
+    cluster.set_folder("toys", folder)
+    cluster.plan_extras = {"impacts": [HARM], "client_breaks": ["Clients break."]}
+    cluster.scan_for(1, CHECK)
+    messages: list[str] = []
+    reporter = Mock(reload=messages.append, is_synced=False)
+    reloader = Reloader(
+        Mock(plugins=[Mock(path=folder, handler_timeout_ms=250)]), reporter, Mock(not_reloaded=str)
+    )
+    reloader._connect = lambda: cluster
+
+    async def start_and_answer() -> None:
+        await reloader._sync_at_start(Mock())
+        assert reporter.is_synced and not cluster.switched_groups
+        if saves_again:
+            (folder / "more.py").write_text("1")
+        reloader.on_line("force")
+        await reloader._retry
+
+    asyncio.run(start_and_answer())
+    progress, refusal, offer, *_ = messages
+    assert "still checking" in progress and "type force" in offer
+    assert "`cs-cluster plugin reload toys --allow-harm`" in refusal and "`cs-cluster reset`" in refusal
+    assert "Clients break." not in "".join(messages)
+    assert cluster.switched_groups == ([] if saves_again else [0, 1])
