@@ -186,6 +186,8 @@ class DecodedField(ContainerField):
                 owner.__dict__[name] = field.encoded(kind, value)
                 return
             _use(owner, field)
+            if codec.cls is list and isinstance(value, tuple):
+                value = list(value)
             former = owner._decoded.get(name)
             if former is None or not former.is_open or value is not former.value:
                 decoded = owner._decoded[name] = Decoded(codec, value)

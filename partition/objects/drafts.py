@@ -20,6 +20,7 @@ from partition.objects import storing
 from partition.objects.baselines import Attributes, Baseline, Update
 from partition.objects.edits import unpack
 from partition.objects.exact_form import PACK_ERRORS
+from partition.objects.fields import ANY_MEMBER
 from partition.objects.invisible import Parts
 from partition.objects.kinds import REQUIRED, Field, Kind
 from partition.objects.large_maps import LargeMap
@@ -32,7 +33,7 @@ class ContainerField(property):
     """The descriptor of a field that may hold a list or map. `default` is the class attribute it replaces."""
 
     def __init__(self, field: Field, default: Any) -> None:
-        name = field.name
+        name, is_untyped = field.name, (ANY_MEMBER, "") in field.type.members
 
         def get(owner: Object) -> Any:
             draft = owner._draft
@@ -47,13 +48,17 @@ class ContainerField(property):
             draft = owner._draft
             if draft is not None and name not in draft.used:
                 draft.use(field)
-            owner.__dict__[name] = value
+            owner.__dict__[name] = _as_list(value) if isinstance(value, tuple) and not is_untyped else value
 
         def delete(owner: Object) -> None:
             del owner.__dict__[name]
 
         super().__init__(get, assign, delete)
         self.default = default
+
+
+def _as_list(items: tuple[Any, ...]) -> list[Any]:
+    return [_as_list(item) if isinstance(item, tuple) else item for item in items]
 
 
 class Draft(Struct, eq=False):
