@@ -109,6 +109,7 @@ class Signature(Struct, frozen=True):
     * `decode_result`: makes the `T` of a parameter `result: Result[T]`.
     * `decodes`: whether the arguments need `decoded`.
     * `wraps_maps`: it returns a map whose keys are not names, which is sent as the field `result`.
+    * `is_legacy`: its parameters have the `legacy_type` of their annotations.
     """
 
     label: str
@@ -122,6 +123,7 @@ class Signature(Struct, frozen=True):
     decode_result: Callable[[Value], Any] | None = None
     decodes: bool = False
     wraps_maps: bool = False
+    is_legacy: bool = False
 
     def decoded(
         self, positional: Sequence[Any], keywords: Mapping[str, Any]
@@ -146,7 +148,7 @@ class Signature(Struct, frozen=True):
 
     def outgoing(self, name: str, value: Any) -> Value:
         """Like `outgoing_argument`, but a large integer is no ObjectId if its parameter takes numbers."""
-        if type(value) is int and value > LARGEST_INTEGER:
+        if type(value) is int and value > LARGEST_INTEGER and not self.is_legacy:
             for parameter in self.parameters:
                 options = options_of(read_annotation(parameter.annotation)) if parameter.name == name else ()
                 names = {option.name for option in options if isinstance(option, Primitive)}
