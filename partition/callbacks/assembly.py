@@ -34,6 +34,7 @@ from partition.callbacks.kind_assembly import (
     names_in_migrations,
     require_defaults,
 )
+from partition.callbacks.legacy import Conversions
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.mistakes import report_mistakes
@@ -52,17 +53,19 @@ def assemble(
     running: Container[str] = (),
     *,
     is_test: bool = False,
+    legacy: Container[str] = (),
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
     `newer` are the versions that ran before a rollback. Only their down migrations are used: objects may
     still be stored in a schema that the older version does not know. `running` names the plugins that the
     cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
-    also refuses certain faults about which a cluster only warns.
+    also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
+    conversions of releases before 0.6.0.
     """
     listed = list(plugins)
     with held_warnings() as warnings:
-        table = _build(listed, newer, running, is_test)
+        table = _build(listed, newer, running, is_test, legacy)
     for source, reason in warnings:
         table.warnings.append(f"{source.file}:{source.line}: {reason}")
         plugin = next((each for each in listed if source.file.startswith(f"{each.folder}/")), listed[0])
@@ -72,7 +75,11 @@ def assemble(
 
 
 def _build(
-    listed: list[Plugin], newer: Iterable[Plugin], running: Container[str], is_test: bool
+    listed: list[Plugin],
+    newer: Iterable[Plugin],
+    running: Container[str],
+    is_test: bool,
+    legacy: Container[str],
 ) -> PluginTable:
     table = PluginTable()
     kinds: dict[str, tuple[Kind, SourceLine]] = {}
@@ -87,20 +94,24 @@ def _build(
             table.new_features[plugin.name] = plugin.new_features[0]
         if plugin.newest_features:
             table.newest_features[plugin.name] = plugin.newest_features[0]
-        for declared in plugin.kinds:
-            add_kind(declared, plugin, kinds)
+        table.conversions[plugin.name] = Conversions(is_legacy=plugin.name in legacy)
+        with table.conversions[plugin.name].applied():
+            for declared in plugin.kinds:
+                add_kind(declared, plugin, kinds)
         report_mistakes(plugin, is_running=plugin.name in running, is_test=is_test)
     for plugin in newer:
         add_migrations_down(plugin, kinds)
     table.kinds = Kinds.of(kind for kind, _ in kinds.values())
     for plugin in listed:
-        _Callbacks(plugin, table).add()
-        for room in plugin.rooms:
-            add_room(room, plugin, table)
+        with table.conversions[plugin.name].applied():
+            _Callbacks(plugin, table).add()
+            for room in plugin.rooms:
+                add_room(room, plugin, table)
         for http in plugin.http_routes:
             add_http(http, plugin, table)
     for plugin in listed:
-        add_worlds(plugin, table, is_running=plugin.name in running)
+        with table.conversions[plugin.name].applied():
+            add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
     _check_visible(table, kinds)

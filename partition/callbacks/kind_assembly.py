@@ -27,6 +27,7 @@ from connserver.world.floors import SPAWN_ELEVATION
 from connserver.world.intents import INTENT, PURPOSE
 from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
+from partition.callbacks.legacy import adapt_field
 from partition.callbacks.signatures import type_hints
 from partition.callbacks.world_kinds import with_world_options
 from partition.objects.decoded_fields import DecodedField
@@ -177,6 +178,7 @@ def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dic
                 check_shared(shared, annotation, in_room=issubclass(cls, RoomObject))
         except TypeError as error:
             declared.source.refuse(f"{label}: {error}")
+        field = adapt_field(field, declared.name)
         fields[name] = replace(field, transient=transient, shared=shared, sensitive=sensitive)
     if issubclass(cls, Entity) and cls._cs_has_floors:
         fields[SPAWN_ELEVATION] = Field(SPAWN_ELEVATION, field_type(float | None), None, transient=False)

@@ -27,6 +27,7 @@ from connserver.protocol.objects import Object
 from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
+from partition.callbacks.legacy import Conversions
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
@@ -296,6 +297,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """By plugin, something that its parts do and release 0.5.0 cannot."""
     warnings: list[str] = field(default_factory=list)
     """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
+    conversions: dict[str, Conversions] = field(default_factory=dict)
+    """By plugin."""
     retentions: list[Retention] = field(default_factory=list)
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)

@@ -33,6 +33,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.plain_values import to_plain
 from partition.callbacks.arguments import MISSING, RESULT, Parameter, Signature
 from partition.callbacks.borrowing import WHO_BORROWS, as_references
+from partition.callbacks.legacy import adapt_signature
 from partition.objects.codecs import Origin, codec_of
 
 
@@ -46,7 +47,8 @@ def read_signature(
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, ("ctx", "me") if me else ("ctx",), label, source)
     cls = _me_class(declared[1].name, hints, label, source) if me else None
-    return _signature(declared, 2 if me else 1, hints, label, source, cls, internal=internal)
+    signature = _signature(declared, 2 if me else 1, hints, label, source, cls, internal=internal)
+    return adapt_signature(signature, function)
 
 
 def read_room_signature(
@@ -62,7 +64,8 @@ def read_room_signature(
     leading = ("self", "ctx", "member") if member else ("self", "ctx")
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, leading, label, source)
-    return _signature(declared, len(leading), hints, label, source, cls, internal=internal)
+    signature = _signature(declared, len(leading), hints, label, source, cls, internal=internal)
+    return adapt_signature(signature, function)
 
 
 def read_job_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
@@ -74,7 +77,7 @@ def read_job_signature(function: Callable[..., Any], label: str, source: SourceL
         source.refuse(f"{label}: `{signature.borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
     if signature.takes_result:
         source.refuse(f"{label}: the argument name `{RESULT}` is reserved for `then`; choose another name")
-    return signature
+    return adapt_signature(signature, function)
 
 
 def read_background_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
@@ -85,7 +88,8 @@ def read_background_signature(function: Callable[..., Any], label: str, source: 
         for parameter in parameters_of(function).values():
             with suppress(PluginLoadError, NameError):
                 parameters.append(_parameter(parameter, hints, label, source, True, "plugin"))
-    return Signature(label, None, tuple(parameters), True, False, frozenset())
+    signature = Signature(label, None, tuple(parameters), True, False, frozenset())
+    return adapt_signature(signature, function, raw=True)
 
 
 def read_http_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:

@@ -9,20 +9,24 @@ Invariant: a version never resumes with globals that it changed before another v
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Mapping, Set
+from collections.abc import Collection, Iterable, Mapping, Set
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel, stored_feature_level
 from connserver.errors import PluginLoadError
 from connserver.plugin.imports.packages import PluginPackage, preferring
 from connserver.plugin.imports.snapshot import GlobalsSnapshot
 from connserver.plugin.registry import Plugin
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import TimeLimits
+from partition.callbacks.legacy import has_new_type, is_server_code, reload_notes
 from partition.callbacks.loader import PACKAGE, load_manifest, packages_of
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.retentions import retentions_of
 from partition.versions.libraries import LibraryVersions
 from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
 from partition.versions.staging import StagedPlugin, StagingFolder, with_source_path, with_source_paths
@@ -37,6 +41,28 @@ class LoadedPlugins(Struct, frozen=True):
     table: PluginTable
     time_limits: TimeLimits
     packages: tuple[PluginPackage, ...] = ()
+
+    def with_legacy_recorded(self) -> LoadedPlugins:
+        """Return these plugins with a set that says which versions are legacy, if that was only inferred."""
+        if self.plugin_set.legacy is not None:
+            return self
+        is_legacy = any(each.is_legacy for each in self.table.conversions.values())
+        legacy = frozenset(self.plugin_set.digests if is_legacy else ())
+        return replace(self, plugin_set=replace(self.plugin_set, legacy=legacy))
+
+    def legacy_notes(self, new: Mapping[str, Iterable[str]] | None = None) -> list[str]:
+        """Describe what a reload changes for legacy versions.
+
+        `new` has the `Conversions.differences` of the versions that replace them, if those are known.
+        """
+        return [
+            note
+            for name, each in self.table.conversions.items()
+            if each.is_legacy
+            for note in reload_notes(
+                name, each.differences if new is None else each.differences.intersection(new.get(name, ()))
+            )
+        ]
 
 
 class _Import(Struct):
@@ -70,7 +96,7 @@ class PluginLoader:
     """Imports plugins, and caches the versions that are in use.
 
     `configured_ms`: the time limits in cluster.toml, by folder. `needs_login`: one of the plugins must have a
-    `@plugin.login` callback. `blocked`: the setting `blocked_plugin`.
+    `@plugin.login` callback. `blocked`: the setting `blocked_plugin`. `node_dir` has the feature level.
     """
 
     def __init__(
@@ -81,7 +107,9 @@ class PluginLoader:
         needs_login: bool = False,
         blocked: str | None = None,
         game_folder: Path | None = None,
+        node_dir: Path | None = None,
     ) -> None:
+        self._node_dirs = [node_dir] if node_dir else []
         self.library_versions = LibraryVersions(game_folder)
         self.needs_login = needs_login
         self._blocked = blocked
@@ -171,10 +199,12 @@ class PluginLoader:
         chosen = [self._load(copy) for copy, _ in copies]
         plugins = [each.plugin for each in chosen]
         newer = [(self._plugins.get(copy.digest) or self._load(copy)).plugin for _, copy in copies if copy]
-        packages = packages_of(plugins)
+        packages, names = packages_of(plugins), [plugin.name for plugin in plugins]
         try:
             with preferring(packages):
-                table = assemble(plugins, newer, [plugin.name for plugin in plugins] if running else ())
+                table = assemble(plugins, newer, names if running else (), legacy=plugin_set.legacy_names)
+                if plugin_set.legacy is None and self._is_legacy(table):
+                    table = assemble(plugins, newer, names, legacy=names)
             if self.needs_login:
                 table.require_login()
         except PluginLoadError as error:
@@ -184,6 +214,18 @@ class PluginLoader:
             if each.snapshot is None and each.plugin.package is not None:
                 each.snapshot = GlobalsSnapshot(each.plugin.package)
         return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, self._configured_ms), packages)
+
+    def _is_legacy(self, table: PluginTable) -> bool:
+        """Whether a release before 0.6.0 stored a set that has neither `legacy` nor retentions."""
+        methods = *table.client_methods(), *table.declared_internals
+        signatures = [method.signature for method in methods if not is_server_code(method.function)]
+        if any(kind.codecs for kind in table.kinds.by_name.values()) or any(
+            each.decode_result or any(map(has_new_type, each.parameters)) for each in signatures
+        ):
+            return False  # it could not have loaded these types
+        level = stored_feature_level(self._node_dirs) or KNOWN
+        # 0.6.0 would have stored the retentions. They also identify a backup, which has no feature level.
+        return level < FeatureLevel.RETRIES or bool(retentions_of(table))
 
     def _load(self, copy: StagedPlugin) -> _Import:
         loaded = self._plugins.get(copy.digest)

@@ -17,7 +17,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
-from partition.callbacks.fixed_options import FixedOptions
+from partition.callbacks.fixed_options import RETENTIONS, FixedOptions
 from partition.kernel.system_objects import Fields, SystemObjects
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
@@ -78,12 +78,16 @@ class PluginSet(Struct, frozen=True):
     `once_sensitive` holds the (kind, field) pairs that earlier sets declared sensitive. Their values outlive
     the declaration, and stay hidden from operators. `fixed` holds the fixed options of the plugins that the
     group has run, including detached ones.
+
+    `legacy` holds the digests of the versions that a release before 0.6.0 stored. It is None if the stored
+    set does not say; `PluginLoader.load` then infers it.
     """
 
     revision: int = 0
     plugins: tuple[AttachedPlugin, ...] = ()
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     fixed: FixedOptions = {}
+    legacy: frozenset[str] | None = frozenset()
 
     def find(self, name: str) -> AttachedPlugin | None:
         """The attached plugin of this name, if any."""
@@ -93,6 +97,11 @@ class PluginSet(Struct, frozen=True):
     def digests(self) -> set[str]:
         """The digests of all stored code."""
         return {version.digest for plugin in self.plugins for version in plugin.versions}
+
+    @property
+    def legacy_names(self) -> list[str]:
+        """The plugins whose chosen version is known to be a legacy version."""
+        return [plugin.name for plugin in self.plugins if plugin.chosen.digest in (self.legacy or ())]
 
     @property
     def summary(self) -> str:
@@ -170,6 +179,8 @@ class PluginSet(Struct, frozen=True):
     def fields(self) -> Fields:
         """The fields of the system object."""
         fields = {"revision": self.revision, "rows": [plugin.fields() for plugin in self.plugins]}
+        if self.legacy is not None:
+            fields["legacy"] = sorted(self.legacy)
         if self.fixed:
             fields["fixed"] = self.fixed
         return {**fields, "sensitive": sorted(self.once_sensitive)} if self.once_sensitive else fields
@@ -179,7 +190,10 @@ class PluginSet(Struct, frozen=True):
         """Decode the fields of the system object."""
         plugins = tuple(_attached_plugin(plugin) for plugin in fields["rows"])
         once_sensitive = frozenset(map(tuple, fields.get("sensitive", ())))
-        return cls(fields["revision"], plugins, once_sensitive, fields.get("fixed", {}))
+        fixed = fields.get("fixed", {})
+        is_known = "legacy" in fields or RETENTIONS in fixed  # 0.6.0 was the first to store retentions
+        legacy = frozenset(fields.get("legacy", ())) if is_known else None
+        return cls(fields["revision"], plugins, once_sensitive, fixed, legacy)
 
     def check_invariants(self) -> None:
         """Assert that each plugin is attached once, and that its previous version has different code."""

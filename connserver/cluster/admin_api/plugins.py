@@ -84,6 +84,8 @@ class GroupPlugins(AdminRecord):
     """Whether the worker is checking or preparing a change."""
     warnings: list[str] = fallback([])
     """The load-time warnings of the running plugins."""
+    legacy_notes: list[str] | None = fallback(None)
+    """What a reload changes for the versions that a release before 0.6.0 stored; None if unknown."""
 
 
 class ListGroupPlugins(Request[GroupPlugins]):
