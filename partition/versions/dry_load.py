@@ -75,6 +75,8 @@ class DryRunResult(Struct, frozen=True):
     levels: dict[str, int] = {}
     needs_newer: tuple[str, ...] = ()
     """The plugins that use a down migration of a version that was rolled back."""
+    differences: dict[str, list[str]] = {}
+    """The `Conversions.differences` of each plugin that is not a legacy version."""
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -91,13 +93,14 @@ def dry_load(
     *,
     needs_login: bool = False,
     running: Sequence[str] = (),
+    legacy: Sequence[str] = (),
     budget: MemoryBudget | None = None,
     arguments: Sequence[Argument] = (),
 ) -> DryRunResult:
     """Load these plugins, each with its `newer` version, in a separate process.
 
     Raises PluginLoadError if they cannot be used. Blocks for at most START_TIMEOUT_S plus LOAD_TIMEOUT_S.
-    `running` is passed to `assemble`. `budget` is None if the worker has no memory limit.
+    `running` and `legacy` are passed to `assemble`. `budget` is None if the worker has no memory limit.
     """
     request = {
         "plugins": [str(copy.manifest.folder) for copy, _ in copies],
@@ -113,6 +116,7 @@ def dry_load(
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
         "running": list(running),
+        "legacy": list(legacy),
         "budget": budget and asdict(budget),
     }
     try:
@@ -141,6 +145,7 @@ def dry_load(
         result.get("new_features", {}),
         result.get("levels", {}),
         needs_newer=tuple(result.get("needs_newer", [plugin.manifest.name for plugin, _ in copies])),
+        differences=result.get("differences", {}),
     )
 
 
@@ -200,7 +205,7 @@ def _load(request: dict[str, Any]) -> tuple[PluginTable, list[Plugin]]:
         plugins, newer = ([load(folder) for folder in request[key]] for key in ("plugins", "newer"))
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
-        return assemble(plugins, newer, request["running"]), newer
+        return assemble(plugins, newer, request["running"], legacy=request.get("legacy", ())), newer
     finally:
         system.set_memory_limit(ceiling)  # the worker does not decode the samples
 
@@ -252,6 +257,9 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
     return {
         "error": "",
         "levels": levels,
+        "differences": {
+            name: [*each.differences] for name, each in table.conversions.items() if not each.is_legacy
+        },
         "needs_newer": [plugin.name for plugin in newer if _migrates_for(plugin, table)],
         "new_features": new_features,
         "invisible": [field.row() for field in invisible],

@@ -61,6 +61,7 @@ from partition.versions.loading import (
     no_plugins,
 )
 from partition.versions.plugin_set import (
+    PLUGIN_SET_KIND,
     AttachedPlugin,
     PluginSet,
     Version,
@@ -245,7 +246,9 @@ class VersionManager:
 
     def _has_loaded(self, plugin_set: PluginSet) -> bool:
         # An empty set needs a table too, which the placeholder of a starting worker does not provide.
-        return self.current is not self._placeholder and plugin_set.plugins == self.current.plugin_set.plugins
+        loaded = self.current.plugin_set
+        is_same = (plugin_set.plugins, plugin_set.legacy) == (loaded.plugins, loaded.legacy)
+        return self.current is not self._placeholder and is_same
 
     def load_from(self, store: Store, *, last_resort: bool = False) -> None:
         """Load the stored plugin set, or set `problem` and raise PluginLoadError.
@@ -322,10 +325,18 @@ class VersionManager:
             self.problem = ""
 
     def store_plugin_set(self, store: Store, objects: SystemObjects) -> None:
-        """Store the loaded plugins in this turn, if the group's plugin set is missing or unloadable."""
+        """Store the loaded plugins in this turn, if the group's plugin set is missing, unloadable or old."""
         stored = read_plugin_set(store, self._first_partition(store))
         if stored is not None and stored == self._unloadable:
             self._write_plugin_set(self.current, self._repaired_code, store, objects)
+        elif stored is not None and stored.legacy is None:
+            # Now, because finishing the upgrade or changing a plugin removes the evidence.
+            self.current = self.current.with_legacy_recorded()
+            oid = plugin_set_oid(self._first_partition(store))
+            objects.write(
+                oid, PLUGIN_SET_KIND, replace(stored, legacy=self.current.plugin_set.legacy).fields()
+            )
+            self._last_image = self._plugin_set_image(store)
         if stored is None:
             first = replace(self.current, plugin_set=PluginSet(1, self.current.plugin_set.plugins))
             self._write_plugin_set(first, self._configured_code, store, objects)
@@ -334,6 +345,7 @@ class VersionManager:
         self, loaded: LoadedPlugins, code: Mapping[str, bytes], store: Store, objects: SystemObjects
     ) -> None:
         """Make these plugins `current`, and store their plugin set with their fixed options."""
+        loaded = loaded.with_legacy_recorded()
         # A plugin set written by an earlier release lacks the options of the plugins that ran until now.
         remembered = remember_options(loaded.plugin_set.fixed, self.current.table)
         plugin_set = replace(loaded.plugin_set, fixed=remember_options(remembered, loaded.table))
@@ -382,7 +394,13 @@ class VersionManager:
             # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
             stored = replace(stored, key_scopes=())
         run = partial(
-            dry_load, copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
+            dry_load,
+            copies,
+            stored,
+            needs_login=self._loader.needs_login,
+            running=running,
+            budget=budget,
+            legacy=after.legacy_names,
         )
         dry_run = run()
         if plan.name in dry_run.levels and level() < dry_run.levels[plan.name]:
@@ -413,6 +431,7 @@ class VersionManager:
             impacts=(*impacts, *dry_run.dropped),
             warnings=(
                 *dry_run.warnings,
+                *self.current.legacy_notes(dry_run.differences),
                 *self._loader.library_warnings(copies),
                 *_still_imported(after, dry_run.needs_newer),
             ),
@@ -495,6 +514,7 @@ class VersionManager:
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
             is_changing=is_changing,
             warnings=[self._with_source_folders(text) for text in self.current.table.warnings],
+            legacy_notes=self.current.legacy_notes(),
         )
 
     def _with_source_folders(self, text: str) -> str:
@@ -533,6 +553,7 @@ def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> Ve
         needs_login=config.auth.provider == "plugin",
         blocked=config.local.blocked_plugin,
         game_folder=config.file.parent,
+        node_dir=node_dir,
     )
     return VersionManager(group, config.groups, loader, configured)
 

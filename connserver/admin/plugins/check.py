@@ -23,6 +23,7 @@ from connserver.errors import PluginLoadError
 from connserver.telemetry.lines import scrub
 
 WARNING: Final = "connserver: warning: "
+LEGACY: Final = "connserver: legacy: "
 PROVIDER: Final = "connserver: provider: "
 LOAD_TIMEOUT_S: Final = 30.0 * system.IMPORT_TIME_FACTOR
 LOADED: Final = "connserver: the plugins are loaded"
@@ -42,8 +43,12 @@ def plugin_problem(
     config: ClusterConfig,
     warn: Callable[[str], None] = lambda text: None,
     on_provider: Callable[[ProviderUse], None] | None = None,
+    on_legacy: Callable[[str], None] = lambda text: None,
 ) -> str | None:
-    """Load the plugins in a separate process, and return the reason if that fails. `warn` gets warnings."""
+    """Load the plugins in a separate process, and return the reason if that fails. `warn` gets warnings.
+
+    `on_legacy` gets what a reload would change if a release before 0.6.0 has stored the running versions.
+    """
     command = [sys.executable, "-P", "-Xutf8", "-m", __name__, *(["--providers"] if on_provider else [])]
     try:
         process = subprocess.run(
@@ -57,6 +62,8 @@ def plugin_problem(
         )
         for text in re.findall(f"{WARNING}(.*)", process.stdout):
             warn(text)
+        for text in re.findall(f"{LEGACY}(.*)", process.stdout):
+            on_legacy(text)
         if on_provider:
             for text in re.findall(f"{PROVIDER}(.*)", process.stdout):
                 on_provider(ProviderUse(*json.loads(text)))
@@ -72,8 +79,12 @@ def plugin_problem(
     )
 
 
-def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> None:
-    """Load each group's plugins into this process, under `worker_memory_mb`. Raises PluginLoadError."""
+def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> set[str]:
+    """Load each group's plugins into this process, under `worker_memory_mb`. Raises PluginLoadError.
+
+    Returns the notes for `on_legacy`.
+    """
+    from partition.callbacks.legacy import reload_notes
     from partition.versions.version_manager import new_version_manager
 
     group_by_plugin_set = {
@@ -82,11 +93,16 @@ def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> None:
     }
     system.limit_library_threads()
     limit, empty = config.limits.worker_memory_mb << 20, system.used_memory()
+    notes: set[str] = set()
     for group in group_by_plugin_set.values():
         if limit:  # the plugins of other groups do not count
             system.set_memory_limit(limit + system.used_memory() - empty)
         with system.first_oom_victim():
-            new_version_manager(config, staging_folder, group).load(None, {})
+            versions = new_version_manager(config, staging_folder, group)
+            versions.load(None, {})
+        for name, conversions in versions.current.table.conversions.items():
+            notes.update(reload_notes(name, conversions.differences, is_certain=False))
+    return notes
 
 
 def find_providers(config: ClusterConfig) -> Iterator[ProviderUse]:
@@ -112,7 +128,8 @@ def _print_warnings(config: ClusterConfig) -> None:
     from connserver.plugin.source_lines import plugin_warnings
 
     with TemporaryDirectory(ignore_cleanup_errors=True) as temporary_folder, plugin_warnings() as warnings:
-        load_as_workers_do(config, Path(temporary_folder))
+        for note in sorted(load_as_workers_do(config, Path(temporary_folder))):
+            print(LEGACY + note, file=sys.__stdout__)
     below = r"/plugins/\d+/([^/]+)/\w+/".replace("/", re.escape(os.sep))
     # Paths appear resolved too: macOS adds /private, and Windows expands short names.
     folders = "|".join(map(re.escape, (temporary_folder, os.path.realpath(temporary_folder))))
