@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from connserver import system
 from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
+from connserver.admin.host.stored_state import unfinished_upgrade
 from connserver.admin.plugins.change import (
     UNCHANGED,
     Change,
@@ -27,6 +28,7 @@ from connserver.admin.plugins.change import (
 )
 from connserver.admin.plugins.folders import pack_folder, plugin_name
 from connserver.cluster.admin_api.status import ListRoutes
+from connserver.cluster.admin_api.topology import FinishUpgrade
 from connserver.config import ClusterConfig, Locations
 from connserver.devtools.plugin_output import PluginOutput
 from connserver.devtools.saved_files import SavedFiles, Snapshot, snapshot
@@ -113,6 +115,7 @@ class Reloader:
         """Watch and reload until cancelled."""
         if not self._folders:
             self._reporter.is_synced = True
+            await self._finish_upgrade()
             return
         saved_files = SavedFiles(self._folders)
         initial_sync = asyncio.ensure_future(self._sync_at_start(supervisor))
@@ -148,6 +151,7 @@ class Reloader:
         timer = asyncio.get_running_loop().call_later(INITIAL_SYNC_S, complete_start)
         try:
             files, text = snapshot(self._folders), "reloaded, because files have changed since the last run"
+            await self._finish_upgrade()  # first, because the files may use its features
             while True:
                 try:
                     return await self._sync_unless_saved(files, text)
@@ -158,6 +162,26 @@ class Reloader:
         finally:
             timer.cancel()
             complete_start()
+
+    async def _finish_upgrade(self) -> None:
+        """Enable this release's features in a game that an earlier one has run, once it is served."""
+
+        def finish() -> None:
+            with self._connect() as admin:
+                admin.call(FinishUpgrade())
+
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + INITIAL_SYNC_S
+        while unfinished_upgrade(self._config):
+            try:
+                await _in_daemon_thread(finish)
+                self._reporter.reload("finished the upgrade; earlier releases can no longer run this game")
+                return
+            except ClusterError as error:  # usually, a node or gateway is still starting
+                if clock() > deadline:
+                    self._reporter.reload(f"{error}; run `cs-cluster upgrade --finish` once that is fixed")
+                    return
+                await asyncio.sleep(SYNC_INTERVAL_S)
 
     def _retry_later(
         self, supervisor: Supervisor, files: Snapshot, error: ClusterError | None = None

@@ -22,7 +22,12 @@ from connserver.admin.host.prerequisites import (
     storage_problem,
     unreadable_secrets,
 )
-from connserver.admin.host.stored_state import database_problem, missing_nodes_problem, state_problem
+from connserver.admin.host.stored_state import (
+    database_problem,
+    missing_nodes_problem,
+    running_legacy_notes,
+    state_problem,
+)
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.check import plugin_problem
 from connserver.cluster.admin_api.base import AdminRecord
@@ -59,7 +64,9 @@ def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckRes
     from connserver.config.groups import current_group_count
 
     config = admin.config
-    notes = [*examine(config, show), *memory_warnings(config)]
+    possible: list[str] = []
+    notes = [*validate(config, possible.append), *deletions_at_start(config, show), *memory_warnings(config)]
+    notes += possible if (known := running_legacy_notes(admin)) is None else known
     # Not in `examine`, because an outdated file must not block an upgrade.
     fault, note = missing_nodes_problem(admin)
     if fault:
@@ -79,7 +86,7 @@ def examine(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list
     return [*validate(config), *deletions_at_start(config, show)]
 
 
-def validate(config: ClusterConfig) -> list[str]:
+def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -> list[str]:
     """Check what a configuration needs outside its file. Return notes, or raise ConfigError."""
     from connserver.plugin.requirements import requirements_of
     from connserver.runtime.web_files.problems import files_note
@@ -93,7 +100,7 @@ def validate(config: ClusterConfig) -> list[str]:
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
-        plugin_problem(config, notes.append) if config.plugins else ""
+        plugin_problem(config, notes.append, on_legacy=on_legacy) if config.plugins else ""
     ]
     if faults := [Fault(config.file.name, 0, problem) for problem in problems if problem]:
         raise ConfigError(faults)

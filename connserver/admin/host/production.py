@@ -15,6 +15,7 @@ from connserver.admin.host.memory import limit_advice
 from connserver.admin.host.prerequisites import exposed_secrets
 from connserver.admin.host.production_settings import setting_advice, setting_faults
 from connserver.admin.host.rolling import try_status
+from connserver.admin.host.stored_state import unfinished_upgrade
 from connserver.admin.operations import ignore
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.plugin_secrets import list_secrets
@@ -55,6 +56,8 @@ class _ProductionCheck:
             self._add_fault(exposed)
         if (advice := limit_advice(self._config)) and advice not in self._result.notes:
             self._result.notes.append(advice)
+        if unfinished := unfinished_upgrade(self._config):
+            self._add_advice(unfinished)
         self._check_providers()
         self._check_running_cluster()
         self._check_backups()

@@ -16,8 +16,10 @@ from connserver.admin.host.prerequisites import LAST_FILE, Finding, refuse_renam
 from connserver.admin.host.readiness import REPLY_TIMEOUT_S
 from connserver.admin.host.settings_file import file_state
 from connserver.admin.status import refuse_lost_groups
+from connserver.cluster.admin_api.plugins import ListGroupPlugins
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.admin_api.topology import GetActiveSettings
+from connserver.cluster.feature_levels import KNOWN, stored_feature_level
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import stored_settings
 from connserver.config.differences import listed
@@ -69,6 +71,30 @@ def missing_nodes_problem(admin: Admin) -> Finding:
             note=f"`cs-cluster apply` would remove {listed(missing)}, which this file does not list"
         )
     return Finding(note=stale)
+
+
+def running_legacy_notes(admin: Admin) -> list[str] | None:
+    """Return what a reload changes for versions from before 0.6.0, or None if the cluster cannot say."""
+    if not (admin.config.local.state_dir / admin.config.cluster.name).is_dir():
+        return None
+    try:
+        groups = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S).groups
+        requests = (ListGroupPlugins(group=group.id) for group in groups)
+        answers = [admin.call(request, timeout_s=REPLY_TIMEOUT_S).legacy_notes for request in requests]
+    except ClusterError:
+        return None
+    return None if None in answers else sorted({note for notes in answers for note in notes or ()})
+
+
+def unfinished_upgrade(config: ClusterConfig) -> str:
+    """Return a warning if this host's nodes have the feature level of an earlier release; else ""."""
+    folder = config.local.state_dir / config.cluster.name
+    if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) >= KNOWN:
+        return ""
+    return (
+        "the upgrade to this version is not finished, so its new features and protections are off; once all "
+        "machines run it and you no longer need to roll back, run `cs-cluster upgrade --finish`"
+    )
 
 
 def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:

@@ -15,6 +15,7 @@ from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
 from connserver.admin.host.service import unit_name
+from connserver.admin.host.stored_state import unfinished_upgrade
 from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
@@ -120,7 +121,7 @@ def _check_start(config: ClusterConfig, *, yes: bool) -> None:
     """Refuse a start that cannot work, print warnings, and confirm any deletion of data."""
     if faults := file_faults(config):
         raise ConfigError(faults)
-    for check in (other_game, full_disks):
+    for check in (other_game, full_disks, unfinished_upgrade):
         if warning := check(config):
             echo(warning, err=True)
     if not is_running(config):

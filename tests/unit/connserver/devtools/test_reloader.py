@@ -26,6 +26,7 @@ def messages_at_start(folder: Path, sync: Any) -> list[str]:
     output = SimpleNamespace(not_reloaded=lambda text: None, end_version=lambda: None)
     reloader = Reloader(config, SimpleNamespace(reload=messages.append), output)  # type: ignore[arg-type]
     reloader._sync = sync  # type: ignore[method-assign]
+    reloader._finish_upgrade = AsyncMock()  # type: ignore[method-assign]
     asyncio.run(reloader._sync_at_start(Mock()))
     return messages
 
