@@ -311,17 +311,19 @@ PLUGIN_PART_BYTES = 768 << 10
 PLUGIN_CODE_SLOTS = 4_096
 """Objects in which a group stores the code of its plugins: enough for 1,000 versions of the largest size."""
 PLUGIN_COUNT_S = 8.0
-"""How long a worker counts the stored data that a plugin change affects."""
+"""How long a group without a primary examines its data before it starts with repaired plugins."""
+PLUGIN_TEST_S = 60
+"""After this long without finishing one batch of objects, the check of a migration counts as hung."""
 PROCESS_START_S = 60
 """How long a new interpreter may take to import ConnServer, with a cold disk cache and a virus scanner."""
 PLUGIN_CHECK_S = 12.0
 """How long a new version of a plugin may take to load, during its validation and in each worker."""
 PLUGIN_CHECK_MEMORY_BYTES = 2 << 30
 """Memory limit of the process that checks a plugin, so that loading it cannot starve the group."""
-PLUGIN_SAMPLE_OBJECTS = 64
-"""Stored objects of each kind and schema that a new version must be able to read before it is attached."""
-PLUGIN_SAMPLE_BYTES = 8 << 20
-"""Total size of the objects sampled for that check (see PLUGIN_SAMPLE_OBJECTS)."""
+SAMPLED_ENTITIES = 64
+"""Entities of each kind whose chunks a plugin change generates, to see if it keeps their spawn point."""
+SAMPLED_ENTITY_BYTES = 8 << 20
+"""Total size of those entities."""
 PLUGIN_RETRY_S = 2.0
 """Interval at which a worker tries again to load plugins that could not be loaded."""
 PLUGIN_FALLBACK_DELAY_S = 10.0

@@ -7,10 +7,12 @@ the switch happens in the event loop, between two calls. A change is answered wh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import time
+from collections.abc import Callable, Container, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver import telemetry
@@ -26,15 +28,21 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable, Unsupported
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
+from partition.callbacks.effects import Background
+from partition.callbacks.fixed_options import refuse_changed_options, remember_options
 from partition.objects.kinds import Kinds
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
+from partition.polled_command import PolledCommand
 from partition.process_memory import free_unloaded_plugins
 from partition.promotion import ActivePrimary
 from partition.serving.backup import Backup
+from partition.versions.compatibility.values import GroupValues
+from partition.versions.live_scan import LiveScan
 from partition.versions.loading import LoadedPlugins
+from partition.versions.planning import PlannedChange, PluginChange
 from partition.versions.plugin_set import PluginSet
-from partition.versions.version_manager import PlannedChange, PluginChange, VersionManager
+from partition.versions.version_manager import VersionManager
 
 PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, PreloadPluginChange, ChangePlugin)
 PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
@@ -43,8 +51,19 @@ INDEX_BATCH_OBJECTS = 256
 """The number of objects that are indexed in one turn, which takes a few milliseconds."""
 PRELOAD_KEPT_S = 300.0
 """A preloaded version that the group has not switched to is unloaded after this time."""
+CHECK_KEPT_S = 1_800.0
+"""How long a primary records writes after a check. A later switch has to scan its objects again."""
 
 log = telemetry.get_logger(__name__)
+
+
+class _Check(Struct, frozen=True):
+    """A change that this worker has checked as the primary, and has watched the writes for ever since."""
+
+    change: PluginChange
+    plan: PlannedChange
+    scan: LiveScan
+    expiry: asyncio.TimerHandle
 
 
 class PluginCommands:
@@ -82,11 +101,11 @@ class PluginCommands:
         self._reply = reply
         self._refused = refused
         self._changed = changed
-        self._busy = False
+        self._running: PolledCommand | None = None
         self._unload_timer: asyncio.TimerHandle | None = None
         self._imported: set[str] = set()
         """The digests of the last plugin set that was imported for a change."""
-        self._last_plan: tuple[PluginChange, PlannedChange] | None = None
+        self._check: _Check | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     def execute(self, message: AdminRequest) -> None:
@@ -98,7 +117,7 @@ class PluginCommands:
             if isinstance(request, ListGroupPlugins):
                 backup = self._backup()
                 plugins = self._versions.describe(
-                    None if backup is None else backup.store, is_changing=self._busy
+                    None if backup is None else backup.store, is_changing=self._running is not None
                 )
                 self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
                 return
@@ -107,12 +126,14 @@ class PluginCommands:
         except ValueError as error:
             self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
             return
-        if self._busy:
+        if (running := self._running) is None:
+            self._running = PolledCommand(self._loop, message, self._reply)
+            self._start(self._apply_change(self._running, request, change))
+        elif not running.resume(message):
+            if change.action == "rollback" != running.message.arguments["action"] and running.progress:
+                running.cancellation = running.cancellation or "a rollback has cancelled the check"
             reason = f"another plugin change is in progress on this worker: {TRY_AGAIN}"
             self._refuse(message, Retryable(reason))
-            return
-        self._busy = True
-        self._start(self._apply_change(message, request, change))
 
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
@@ -142,49 +163,63 @@ class PluginCommands:
         self._changed()
 
     async def _apply_change(
-        self, message: AdminRequest, request: CheckPluginChange | ChangePlugin, change: PluginChange
+        self, command: PolledCommand, request: CheckPluginChange | ChangePlugin, change: PluginChange
     ) -> None:
         if self._unload_timer is not None:
             self._unload_timer.cancel()
             self._unload_timer = None
         try:
             if isinstance(request, ChangePlugin):
-                await self._change(message, request, change)
+                await self._change(command, request, change)
                 return
             if isinstance(request, PreloadPluginChange):
-                plan = await self._preload(change)
+                plan = await self._preload(request, change)
             else:
+                self._forget_check()
                 self._unload()  # an abandoned version must not count against this one's memory
-                plan = await self._plan(change, only_check=True)
-            self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
-        except PluginLoadError as error:
-            self._refuse(message, ClusterError(str(error)))
-        except Retryable as error:
-            self._refuse(message, error)
+                plan = (
+                    (await self._checked(change)).plan if self._active() else await self._plan(change, None)
+                )
+            if message := await command.finish():
+                self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
+        except (PluginLoadError, Retryable) as error:
+            self._forget_check()
+            if message := await command.finish():
+                self._refuse(message, error if isinstance(error, Retryable) else ClusterError(str(error)))
         finally:
-            self._busy = False
+            command.close()
+            self._running = None
             if self._unload_timer is None:  # later, because an exception still refers to the version
                 self._unload_timer = self._loop.call_later(0, self._unload)
             backup = self._backup()
             if backup is not None:
                 backup.store.drop_unused_indexes()
 
-    async def _preload(self, change: PluginChange) -> PlannedChange:
-        before, code, _ = self._versions.plan_input(self._store())
-        plan = await asyncio.to_thread(self._versions.untested_plan, change, before, code)
-        await self._import(plan)
+    async def _preload(self, request: PreloadPluginChange, change: PluginChange) -> PlannedChange:
+        """A primary also catches up with its writes, so that harm is found before any group switches."""
+        check = await self._checked(change) if self._active() else None
+        plan = check.plan if check else await self._untested_plan(change)
+        new = await self._import(plan)
+        if check is not None:
+            await check.scan.catch_up(plan, new.table, is_last=False)
+            check.scan.conclude(plan, request.accepted)
         self._unload_timer = self._loop.call_later(PRELOAD_KEPT_S, self._unload)
         return plan
 
-    async def _change(self, message: AdminRequest, request: ChangePlugin, change: PluginChange) -> None:
-        plan = await self._plan(change, only_check=False)
+    async def _change(self, command: PolledCommand, request: ChangePlugin, change: PluginChange) -> None:
+        # An announcement only lets the running version read more, and leaves the check for the switch.
+        check = None if change.action == "announce" else await self._checked(change)
+        plan = check.plan if check else await self._untested_plan(change)
         new = await self._import(plan)
         await self._read_indexes(new.table.kinds, self._memory)
-        active = self._active()
-        if active is None:
+        if check is not None:
+            await check.scan.catch_up(plan, new.table, is_last=True)
+        message, active = await command.finish(), self._active()
+        if message is None or active is None or (check and check.scan.values.store is not self._store()):
             raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
         active.primary.run_command(
-            message.number, lambda: request.encode_result(self._switch(active, plan, new))
+            message.number,
+            lambda: request.encode_result(self._switch(active, plan, new, check, request.accepted)),
         )
 
     async def _import(self, plan: PlannedChange) -> LoadedPlugins:
@@ -228,19 +263,65 @@ class PluginCommands:
                 )
             await asyncio.sleep(0)
 
-    async def _plan(self, change: PluginChange, *, only_check: bool) -> PlannedChange:
-        plan_input = self._versions.plan_input(self._store())
-        last, self._last_plan = self._last_plan, None
-        key = replace(change, revision=None)
-        # A check never reuses a plan: objects may have been created since an earlier `plugin check`.
-        if not only_check and last is not None and last[0] == key and last[1].before == plan_input[0]:
-            return last[1]  # the preceding check has tested this very change
-        spare = self._memory.spare() if self._memory else None
-        plan = await asyncio.to_thread(self._versions.plan, change, plan_input, spare, self._level)
-        self._last_plan = key, plan
-        return plan
+    async def _untested_plan(self, change: PluginChange) -> PlannedChange:
+        group = self._versions.plan_input(self._store(), with_objects=False)
+        return await asyncio.to_thread(self._versions.untested_plan, change, group.plugin_set, group.code)
 
-    def _switch(self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins) -> PluginChanged:
+    async def _plan(self, change: PluginChange, scan: LiveScan | None) -> PlannedChange:
+        """Without a scan, only test that this node can load the plugins."""
+        group = self._versions.plan_input(self._store(), with_objects=scan is not None)
+        spare = self._memory.spare() if self._memory else None
+        read = scan.batches if scan else lambda scope: ()
+        return await asyncio.to_thread(self._versions.plan, change, group, read, spare, self._level)
+
+    async def _checked(self, change: PluginChange) -> _Check:
+        """Check a change, unless the preceding check was of this very change."""
+        key, check, store = replace(change, revision=None), self._check, self._store()
+        if check is not None and check.change == key and check.scan.values.store is store:
+            revision = self._versions.current.plugin_set.revision
+            if check.plan.before.revision == revision and change.revision in (None, revision):
+                return check
+        self._forget_check()
+        scan = LiveScan(GroupValues(store, self._awaited_work), self._report)
+        try:
+            plan = await self._plan(change, scan)
+            plan = replace(plan, verdict=await scan.named(plan.verdict))
+            self._check = _Check(key, plan, scan, self._loop.call_later(CHECK_KEPT_S, self._expire_check))
+            return self._check
+        finally:
+            if self._check is None or not self._check.plan.tests_values:
+                scan.values.close()
+
+    def _awaited_work(self) -> Iterable[Background]:
+        active = self._active()
+        return active.primary.group.background_work.awaited.values() if active else ()
+
+    def _report(self, progress: str) -> None:
+        assert self._running is not None
+        if self._active() is None:
+            raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
+        self._running.report(progress)
+
+    def _expire_check(self) -> None:
+        if self._running is None:
+            self._forget_check()
+        elif self._check is not None:
+            self._check = replace(self._check, expiry=self._loop.call_later(CHECK_KEPT_S, self._expire_check))
+
+    def _forget_check(self) -> None:
+        if self._check is not None:
+            self._check.scan.values.close()
+            self._check.expiry.cancel()
+            self._check = None
+
+    def _switch(
+        self,
+        active: ActivePrimary,
+        plan: PlannedChange,
+        new: LoadedPlugins,
+        check: _Check | None,
+        accepted: Container[str],
+    ) -> PluginChanged:
         """Activate the new plugins. Runs between two calls of the primary."""
         group = active.primary.group
         if self._versions.current.plugin_set.revision != plan.before.revision:
@@ -251,6 +332,11 @@ class PluginCommands:
         group.run_inputs()
         try:
             new.table.refuse_unreadable(group.store)
+            if check is not None:
+                self._forget_check()
+                fixed = remember_options(plan.before.fixed, self._versions.current.table)
+                refuse_changed_options(new.table, fixed, group.store.counts(), time.time())
+                plan = check.scan.conclude(plan, accepted, check.scan.values.remaining())
         except PluginLoadError as error:
             raise ClusterError(str(error)) from None
         # The plugin set is written first: converting objects can take several log entries, and after a crash

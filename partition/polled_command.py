@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from connserver.cluster.admin_api.plugins import STILL_CHECKING
@@ -20,7 +19,9 @@ ABANDONED: Final = "the command has stopped waiting for its check"
 class PolledCommand:
     """Answers each request with the progress, if there is any, until the last one gets the result."""
 
-    def __init__(self, message: AdminRequest, reply: Callable[[AdminReply], None]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, message: AdminRequest, reply: Callable[[AdminReply], None]
+    ) -> None:
         self.message = message
         self.progress = ""
         self.cancellation = ""
@@ -28,7 +29,7 @@ class PolledCommand:
         self._reply = reply
         self._is_awaited = asyncio.Event()
         self._is_awaited.set()
-        self._reporter = asyncio.create_task(self._report_progress())
+        self._reporter = loop.create_task(self._report_progress())
 
     def resume(self, message: AdminRequest) -> bool:
         """Take over a request if it repeats the one that has had the last progress."""
@@ -50,17 +51,24 @@ class PolledCommand:
             await asyncio.sleep(REPORT_INTERVAL_S)
             if self.progress:
                 self._is_awaited.clear()
-                self._reply(AdminReply.failure(self.message.number, Retryable(STILL_CHECKING + self.progress)))
+                self._reply(
+                    AdminReply.failure(self.message.number, Retryable(STILL_CHECKING + self.progress))
+                )
 
     async def _wait_for_request(self) -> bool:
         if not self._is_awaited.is_set() and self.cancellation != ABANDONED:
             try:
-                await asyncio.wait_for(self._is_awaited.wait(), ABANDONED_AFTER_S)
+                async with asyncio.timeout(ABANDONED_AFTER_S):
+                    await self._is_awaited.wait()
             except TimeoutError:
                 self.cancellation = ABANDONED
         return self._is_awaited.is_set()
 
     async def finish(self) -> AdminRequest | None:
         """Stop reporting, and return the request that awaits the result, unless the operator has left."""
-        self._reporter.cancel()
+        self.close()
         return self.message if await self._wait_for_request() else None
+
+    def close(self) -> None:
+        """Stop reporting."""
+        self._reporter.cancel()

@@ -6,15 +6,15 @@ entry in the field `merchants`.
 
 from __future__ import annotations
 
-from connserver.plugin.type_migrations import Conversions, Convert
-from connserver.protocol.plain_values import to_plain
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from connserver.plugin.declarations import MigrationDeclaration
 from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.type_migrations import Conversions, Convert
 from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import to_plain
 
 Fields = dict[str, Any]
 
@@ -75,7 +75,9 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
         source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
 
 
-def _up(renamed: Mapping[str, str], dropped: Iterable[str], converted: Mapping[str, Convert]) -> Callable[[Fields], Fields]:
+def _up(
+    renamed: Mapping[str, str], dropped: Iterable[str], converted: Mapping[str, Convert]
+) -> Callable[[Fields], Fields]:
     """Return the function that migrates to the new schema."""
 
     def migrate(fields: Fields) -> Fields:

@@ -6,7 +6,6 @@ own. Consistency between declarations is checked when the plugin is loaded (`par
 
 from __future__ import annotations
 
-from connserver.plugin.type_migrations import Converted, TypeMigration, declare_type_migration, read_conversions
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -38,6 +37,12 @@ from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration, declare_room
 from connserver.plugin.rooms import RESERVED_PREFIXES, RoomObject, check_method_name
 from connserver.plugin.source_lines import SourceLine, caller, source_of
+from connserver.plugin.type_migrations import (
+    Converted,
+    TypeMigration,
+    declare_type_migration,
+    read_conversions,
+)
 from connserver.protocol.objects import Object
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -467,7 +472,9 @@ class Plugin:
         if not (isinstance(kind, str) or (isinstance(kind, type) and issubclass(kind, Object))):
             migration = declare_type_migration(kind, renamed or {}, dropped, conversions, source)
             if to or down:
-                source.refuse(f"migrate: {migration.name} is no kind, and has no schema; omit `to` and `down`")
+                source.refuse(
+                    f"migrate: {migration.name} is no kind, and has no schema; omit `to` and `down`"
+                )
             self.type_migrations.append(migration)
             return None
         if to < 1:
@@ -477,7 +484,9 @@ class Plugin:
         if renamed or dropped or conversions:
             if down:
                 source.refuse("migrate: `renamed` and `dropped` also migrate back; omit `down`")
-            self.migrations += declare_renames(kind, to, dict(renamed or {}), as_names(dropped), conversions, source)
+            self.migrations += declare_renames(
+                kind, to, dict(renamed or {}), as_names(dropped), conversions, source
+            )
             return None
 
         def declare(function: F) -> F:

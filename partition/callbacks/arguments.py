@@ -11,9 +11,6 @@ Invariant: a callback receives only values of the annotated types.
 
 from __future__ import annotations
 
-from connserver.protocol.annotations import NO_DEFAULT, Member, Record, Type, MapOf
-from connserver.protocol.plain_values import to_plain
-from partition.objects.translators import Translate, without_unknown_members
 import builtins
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
@@ -27,7 +24,12 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.plugin.results import Result
 from connserver.plugin.values import outgoing
 from connserver.protocol.annotations import (
+    NO_DEFAULT,
+    MapOf,
+    Member,
     Primitive,
+    Record,
+    Type,
     has_constraints,
     options_of,
     read_annotation,
@@ -36,7 +38,9 @@ from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
+from connserver.protocol.plain_values import to_plain
 from partition.objects.codecs import Codec
+from partition.objects.translators import Translate, without_unknown_members
 
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""
@@ -86,7 +90,9 @@ class Parameter(Struct, frozen=True):
     @property
     def member(self) -> Member:
         """The parameter as a member of a record."""
-        return Member(self.name, self.declared, default=NO_DEFAULT if self.required else to_plain(self.default))
+        return Member(
+            self.name, self.declared, default=NO_DEFAULT if self.required else to_plain(self.default)
+        )
 
     def describe(self) -> Message:
         """Name, type and default, for the built-in `methods`."""
@@ -101,7 +107,15 @@ class Parameter(Struct, frozen=True):
 
 def argument(name: str, annotation: Any, default: Any = MISSING, keyword: bool = False) -> Parameter:
     """A parameter with this annotation; TypeError if messages cannot carry values of the type."""
-    return Parameter(name, type_name(annotation), converter(annotation), default, keyword, annotation, declared=read_annotation(annotation))
+    return Parameter(
+        name,
+        type_name(annotation),
+        converter(annotation),
+        default,
+        keyword,
+        annotation,
+        declared=read_annotation(annotation),
+    )
 
 
 def describe_arguments(parameters: Iterable[Parameter], rest: bool) -> Message:

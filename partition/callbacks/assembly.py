@@ -37,6 +37,7 @@ from partition.callbacks.kind_assembly import (
 from partition.callbacks.legacy import Conversions
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import admit_function, is_login_continuation, login_function
+from partition.callbacks.migration_assembly import apply_type_migrations
 from partition.callbacks.mistakes import report_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
@@ -54,18 +55,22 @@ def assemble(
     *,
     is_test: bool = False,
     legacy: Container[str] = (),
+    upcoming: Iterable[Plugin] = (),
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
-    `newer` are the versions that ran before a rollback. Only their down migrations are used: objects may
-    still be stored in a schema that the older version does not know. `running` names the plugins that the
+    `newer` are the versions that ran before a rollback. Only their migrations are used, backwards: values may
+    still be stored in a form that the older version does not know. `running` names the plugins that the
     cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
     also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
-    conversions of releases before 0.6.0.
+    conversions of releases before 0.6.0. `upcoming` versions, which other groups run, lend type migrations.
     """
-    listed = list(plugins)
+    listed, newer = list(plugins), list(newer)
     with held_warnings() as warnings:
         table = _build(listed, newer, running, is_test, legacy)
+    lenders = [*newer, *upcoming]
+    for plugin in listed:
+        apply_type_migrations(plugin, lenders, table)
     for source, reason in warnings:
         table.warnings.append(f"{source.file}:{source.line}: {reason}")
         plugin = next((each for each in listed if source.file.startswith(f"{each.folder}/")), listed[0])

@@ -86,8 +86,8 @@ def is_server_code(function: Callable[..., Any]) -> bool:
 def _legacy_parameter(parameter: Parameter) -> Parameter:
     if has_new_type(parameter):
         return parameter
-    _, convert = named_converter(legacy_type(read_annotation(parameter.annotation)))
-    return replace(parameter, convert=convert, codec=None)
+    declared = legacy_type(parameter.declared)
+    return replace(parameter, convert=named_converter(declared)[1], codec=None, declared=declared)
 
 
 def has_new_type(parameter: Parameter) -> bool:

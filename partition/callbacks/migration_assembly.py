@@ -37,7 +37,9 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
     table.former_forms[plugin.name] = forms
     # In place, because the classes and other entries of the table refer to them.
     for signature, from_client in _signatures(plugin.name, table):
-        force_setattr(signature, "translate", Translators(forms, from_client=from_client).of(signature.record))
+        force_setattr(
+            signature, "translate", Translators(forms, from_client=from_client).of(signature.record)
+        )
     for kind in (each for each in table.kinds.by_name.values() if each.plugin == plugin.name):
         for field in kind.fields.values():
             force_setattr(field, "translate", Translators(forms).of(field.declared))
@@ -97,7 +99,8 @@ def _check_names(migration: TypeMigration, declared: dict[str, str], former: dic
             )
     for old in (*migration.renamed, *migration.dropped):
         if old in declared and declared[old] != current.get(migration.renamed.get(old, "")):
+            what = "name" if old == declared[old] else "value"
             migration.source.refuse(
                 f"migrate: {migration.name} still uses {old!r}, so old and new values could not be told "
-                f"apart; remove {declared[old]}, or give it another {'name' if old == declared[old] else 'value'}"
+                f"apart; remove {declared[old]}, or give it another {what}"
             )

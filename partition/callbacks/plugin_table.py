@@ -7,7 +7,6 @@ Invariant: a table is complete and consistent from the start; a change of plugin
 
 from __future__ import annotations
 
-from partition.objects.former_forms import FormerForms
 from collections.abc import Callable, Mapping
 from math import inf
 from typing import Any, Final, Literal
@@ -18,6 +17,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import DEFAULT_SEND_HZ
 from connserver.plugin.declarations import JobPolicy, Presence
 from connserver.plugin.providers import Provider
+from connserver.plugin.registry import Plugin
 from connserver.plugin.renames import Renames
 from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration
@@ -30,6 +30,7 @@ from partition.callbacks.arguments import Parameter, Signature, background_argum
 from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.legacy import Conversions
 from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.objects.former_forms import FormerForms
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
 
@@ -340,7 +341,9 @@ class PluginTable(Struct, kw_only=True, eq=False):
     def client_handlers(self) -> dict[str, Method]:
         """All handlers whose arguments come from clients, by a name for operators."""
         joins = (each for room in self.rooms.values() for each in (room.join, room.hooks.get("on_watch")))
-        methods = {f"{each.name} in {each.room}" if each.room else each.name: each for each in self.client_methods()}
+        methods = {
+            f"{each.name} in {each.room}" if each.room else each.name: each for each in self.client_methods()
+        }
         return methods | {each.name: each for each in joins if each}
 
     def describe(self, roles: frozenset[str]) -> list[Message]:
@@ -402,6 +405,18 @@ class PluginTable(Struct, kw_only=True, eq=False):
                 return self.stored_backgrounds.get(known.name, name)
         name = function if isinstance(function, str) else getattr(function, "__name__", repr(function))
         raise TypeError(f"{name} is not a background function; declare it with @plugin.background")
+
+    @property
+    def type_migrations(self) -> list[str]:
+        """Describes those that the plugins declare themselves."""
+        declared = (listed for forms in self.former_forms.values() for listed in forms.own.values())
+        return [str(migration) for listed in declared for migration in listed]
+
+    def uses_migrations_of(self, newer: Plugin) -> bool:
+        """Whether the table needs a rolled-back version to read the values that it has written."""
+        kinds, forms = self.kinds.by_name.values(), self.former_forms.get(newer.name)
+        used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
+        return bool(forms and forms.uses_lent) or any(each.function in used for each in newer.migrations)
 
     def require_login(self) -> None:
         """PluginLoadError if no plugin has a `@plugin.login` callback."""

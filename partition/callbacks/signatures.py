@@ -15,7 +15,6 @@ from connserver.limits import NAME_CHARS
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.annotations import (
-    MapOf,
     Record,
     Type,
     has_constraints,
@@ -28,9 +27,8 @@ from connserver.protocol.annotations import (
 from connserver.protocol.constraints import is_pydantic_field, with_field
 from connserver.protocol.conversion import named_converter
 from connserver.protocol.introspection import cache_built_in, hints_of, parameters_of
-from connserver.protocol.model import RESERVED, Value, is_name
+from connserver.protocol.model import RESERVED, is_name
 from connserver.protocol.objects import Object
-from connserver.protocol.plain_values import to_plain
 from partition.callbacks.arguments import MISSING, RESULT, Parameter, Signature
 from partition.callbacks.borrowing import WHO_BORROWS, as_references
 from partition.callbacks.legacy import adapt_signature

@@ -7,8 +7,6 @@ read, which needs one of the plugin's migrations for each step up or down.
 
 from __future__ import annotations
 
-from connserver.protocol.annotations import Primitive, Type
-from partition.objects.translators import DROPPED, Translate
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -25,6 +23,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
+from connserver.protocol.annotations import Primitive, Type
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
@@ -35,6 +34,7 @@ from partition.objects.fields import Check, FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import read_fields
+from partition.objects.translators import DROPPED, Translate
 from partition.objects.watched_maps import normalized
 
 USER = "user"

@@ -7,9 +7,8 @@ Invariant: a live object has the values of its image, and is dropped when anothe
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice

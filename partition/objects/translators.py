@@ -171,7 +171,9 @@ def _union(options: tuple[Type, ...], inners: list[Translate | None]) -> Transla
         for inner, misfit in zip(inners, measures, strict=True):
             with suppress(ValueError):
                 result = inner(value) if inner else value
-                results.append((0, True, dropped) if result is DROPPED else (misfit(result), result != value, result))
+                results.append(
+                    (0, True, dropped) if result is DROPPED else (misfit(result), result != value, result)
+                )
         return min(results, key=lambda each: each[:2])[2]
 
     return translate
@@ -213,7 +215,9 @@ def _misfit(type_: Type) -> Callable[[Any], float]:
             compiled.check(read := compiled.adapted(value, reading))
         except (ValueError, TypeError, AttributeError):
             return inf
-        is_reshaped = isinstance(read, list | str) and not isinstance(value, list if type(read) is list else str)
+        is_reshaped = isinstance(read, list | str) and not isinstance(
+            value, list if type(read) is list else str
+        )
         return inf if is_reshaped or (violations and any(violations(read))) else reading.invisible
 
     return misfit

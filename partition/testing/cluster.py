@@ -16,7 +16,6 @@ from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from math import inf
 from typing import Any
 
@@ -28,8 +27,7 @@ from connserver.cluster.messages.updates import message_for
 from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
-from connserver.plugin.impacts import deletions, totals
-from connserver.plugin.invisible_fields import InvisibleField, merged
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
 from connserver.telemetry.lines import scrub
@@ -37,9 +35,7 @@ from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
-from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
-from partition.callbacks.stored_data import examine, find_dropped, stored_data
 from partition.group import Group
 from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
@@ -52,9 +48,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
-from partition.versions.impact.arguments import accepts
-from partition.versions.impact.assess import assess
-from partition.versions.impact.outline import outline_of
+from partition.testing.updates import Update, warn_of_broken_clients
 
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
@@ -132,6 +126,7 @@ class Cluster:
         self.seed = seed
         self._injected = InjectedIncidents()
         self._fixed: FixedOptions = {}
+        self._declarations = b""
         self._open_rooms, self._check_logins = open_rooms, check_logins
         self._level: int = KNOWN
         self._starts = 0
@@ -155,7 +150,7 @@ class Cluster:
             self.environment.running = self._deployment.running
         self.plugins = plugins.table if isinstance(plugins, Deployment) else plugins
 
-    def _deployed(self) -> Deployment | PluginTable:
+    def deployed(self) -> Deployment | PluginTable:
         """What new workers load. A test of the server may have assigned a table to `plugins`."""
         return (
             self._deployment if self._deployment and self._deployment.table is self.plugins else self.plugins
@@ -163,7 +158,7 @@ class Cluster:
 
     def _lose_globals(self) -> None:
         """Give the workers that start next the globals of a new process."""
-        if isinstance(deployed := self._deployed(), Deployment):
+        if isinstance(deployed := self.deployed(), Deployment):
             self.plugins = deployed.fresh_table()
 
     def set_level(self, level: int) -> None:
@@ -354,40 +349,34 @@ class Cluster:
             group.tick(self.now)
         self._run_turns()
 
-    def use(self, deployed: Deployment | PluginTable, *, delete_data: bool = False) -> list[InvisibleField]:
-        """Use other plugins; PluginLoadError, and nothing has changed, if they cannot read a stored object.
+    def use(
+        self, deployed: Deployment | PluginTable, *, delete_data: bool = False, allow_harm: bool = False
+    ) -> list[InvisibleField]:
+        """Use other plugins; PluginLoadError, and nothing has changed, if a cluster would not go ahead.
 
         Returns the stored fields that they do not show any more.
         """
+        former, running = self.deployed(), self.plugins
         plugins = deployed.table if isinstance(deployed, Deployment) else deployed
-        stored = [
-            stored_data(group.store, self.plugins, remembered=self._fixed, now=self.now)
-            for group in self.groups
-        ]
-        invisible_fields = [examine(plugins, data) for data in stored]
-        outline = outline_of(plugins, chain.from_iterable(data.images for data in stored))
-        impacts = totals(
-            impact
-            for data in stored
-            for impact in assess(self.plugins, outline, data, partial(accepts, plugins))
-        )
-        dropped = totals(impact for data in stored for impact in find_dropped(plugins, data))
-        if not delete_data and (deleted := deletions([*impacts, *dropped])):
-            raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
-        for impact in impacts:
-            if not impact.deletes:
-                warnings.warn(str(impact), stacklevel=3)
-        for text in sorted({text for data in stored for text in speed_warnings(plugins, data.speeds)}):
-            warnings.warn(text, stacklevel=3)
-        self._fixed = remember_options(self._fixed, self.plugins)
+        update = Update(self.groups, running, plugins, self._fixed, self._declarations, self.now)
         self._deploy(deployed)
+        try:
+            verdict = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
+            for text in verdict.warnings:
+                warnings.warn(text, stacklevel=3)
+            for text in verdict.client_breaks:
+                warn_of_broken_clients(text)
+        except (PluginLoadError, Warning):
+            self._deploy(former)
+            raise
+        self._fixed, self._declarations = remember_options(self._fixed, running), verdict.declarations
         self.environment.packages = dict.fromkeys(
             self.environment.packages, self._deployment.packages if self._deployment else ()
         )
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return merged(chain.from_iterable(invisible_fields))
+        return verdict.invisible
 
     # --- between the groups ---
 
@@ -677,7 +666,7 @@ class Cluster:
         """A copy of the current state."""
         randoms = [each.random for each in (self.network, self.faults) if each is not None]
         return Checkpoint(
-            plugins=self._deployed(),
+            plugins=self.deployed(),
             now=self.now,
             starts=self._starts,
             secrets=self._secrets,

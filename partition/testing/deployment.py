@@ -27,15 +27,25 @@ MAX_REMEMBERED = 32
 class Deployment:
     """One version of each plugin. `table` and `packages` are those of the latest import.
 
-    A `Plugin` instance was imported by the test, and keeps its globals.
+    A `Plugin` instance was imported by the test, and keeps its globals. Where a version lacks the type
+    migrations of the `replaced` one, it gets them backwards, as in a rollback.
     """
 
-    def __init__(self, sources: Iterable[Source]) -> None:
+    def __init__(self, sources: Iterable[Source], replaced: Deployment | None = None) -> None:
+        self._newer: list[Plugin] = replaced._lenders() if replaced else []
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}
         self._snapshots: dict[str, GlobalsSnapshot] = {}
         self._imports: dict[str, SharedPackage] = {}
         self._load(listed)
+
+    def _lenders(self) -> list[Plugin]:
+        lenders = {each.name: each for each in self._plugins if each.type_migrations}
+        return [
+            *(
+                lenders | {each.name: each for each in self._newer if self.table.uses_migrations_of(each)}
+            ).values()
+        ]
 
     def fresh_table(self) -> PluginTable:
         """Return a table whose globals are as a new worker's. Only changed plugins are imported again."""
@@ -54,10 +64,12 @@ class Deployment:
     def _load(self, sources: list[Plugin | Manifest]) -> None:
         self._plugins = [each if isinstance(each, Plugin) else self._import(each) for each in sources]
         self.packages = packages_of(self._plugins)
+        own = {str(migration) for plugin in self._plugins for migration in plugin.type_migrations}
+        self._newer = [each for each in self._newer if not own.issuperset(map(str, each.type_migrations))]
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))
-            self.table = assemble(self._plugins, is_test=True)
+            self.table = assemble(self._plugins, self._newer, is_test=True)
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import warnings
+from collections import Counter, defaultdict
+from collections.abc import Sequence
 from itertools import chain
 
+from msgspec.structs import replace
+
 from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import Impact, deletions, totals
-from connserver.plugin.invisible_fields import merged
-from connserver.plugin.reset_fields import distinct
+from connserver.plugin.impacts import deletions, totals
 from partition.callbacks.fixed_options import FixedOptions
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import stored_data
 from partition.group import Group
 from partition.versions.compatibility.declarations import Declarations, declarations_of
-from partition.versions.compatibility.scan import Scan
+from partition.versions.compatibility.findings import with_names
+from partition.versions.compatibility.scan import Scan, Verdict
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.impact.assess import assess
 from partition.versions.impact.outline import outline_of
@@ -43,27 +46,42 @@ class Update:
             for kind, by_schema in data.counts.items():
                 counts[kind].update(by_schema)
         old = declarations_of(running)
-        scan = Scan(old.with_history(Declarations.unpack(remembered)) if remembered else old, new, counts)
+        self._groups = groups
+        self._scan = Scan(
+            old.with_history(Declarations.unpack(remembered)) if remembered else old, new, counts
+        )
         outline = outline_of(new, chain.from_iterable(data.entities for data in stored))
-        impacts: list[Impact] = []
-        for group, data in zip(groups, stored, strict=True):
-            with closing(GroupValues(group.store, group.background_work.awaited.values)) as values:
-                scan.test(values.all(scan.scope))
-            impacts += assess(running, outline, data.fixed, group.store.snapshot())
-        self.verdict = verdict = scan.verdict()
-        stores = [group.store for group in groups]
-        self._impacts = totals([*impacts, *(with_names(each, stores) for each in verdict.impacts)])
-        self.warnings = [
-            *(str(each) for each in self._impacts if not (each.deletes or each.harms)),
-            *sorted({text for data in stored for text in speed_warnings(new, data.speeds)}),
-            *verdict.warnings,
+        self._impacts = [
+            impact
+            for group, data in zip(groups, stored, strict=True)
+            for impact in assess(running, outline, data.fixed, group.store.snapshot())
         ]
+        self._warnings = sorted({text for data in stored for text in speed_warnings(new, data.speeds)})
+        self._values = [GroupValues(group.store, group.background_work.awaited.values) for group in groups]
+        for values in self._values:
+            self._scan.test(values.all(self._scan.scope))
 
-    def require_consent(self, *, delete_data: bool, allow_harm: bool) -> None:
-        """Raise PluginLoadError if the change needs a consent that it lacks."""
-        if not delete_data and (deleted := deletions([*self._impacts, *self.verdict.dropped])):
+    def conclude(self, *, delete_data: bool, allow_harm: bool) -> Verdict:
+        """Test the last writes. Raises PluginLoadError if the change needs a consent that it lacks."""
+        for group, values in zip(self._groups, self._values, strict=True):
+            group.run_inputs()
+            values.close()
+            self._scan.test(values.remaining())
+        verdict, stores = self._scan.verdict(), [group.store for group in self._groups]
+        impacts = totals([*self._impacts, *(with_names(each, stores) for each in verdict.impacts)])
+        if not delete_data and (deleted := deletions([*impacts, *verdict.dropped])):
             raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
-        harms = [str(each) for each in self._impacts if each.harms]
-        harms += [f"{each.text}." for each in self.verdict.resets if not (each.is_removed or delete_data)]
+        harms = [str(each) for each in impacts if each.harms]
+        harms += [f"{each.text}." for each in verdict.resets if not (each.is_removed or delete_data)]
         if harms and not allow_harm:
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
+        harmless = [str(each) for each in impacts if not (each.deletes or each.harms)]
+        return replace(verdict, warnings=[*harmless, *self._warnings, *verdict.warnings])
+
+
+def warn_of_broken_clients(text: str) -> None:
+    """Issue a warning that never becomes an error, because scripts go on after this report too."""
+    try:
+        warnings.warn(text, stacklevel=4)
+    except UserWarning as warning:
+        warnings.showwarning(warning, UserWarning, __file__, 0)

@@ -598,17 +598,16 @@ class TestWorld:
         name = self._kind(kind)
         return {image.schema for group in self._cluster.groups for image in group.store.images(name)}
 
-    def use(self, plugins: Iterable[Source], *, delete_data: bool = False) -> None:
+    def use(self, plugins: Iterable[Source], *, delete_data: bool = False, allow_harm: bool = False) -> None:
         """Replace the plugins, as a reload would. Pass all of them, including the unchanged ones.
 
-        Raises `PluginLoadError`, and changes nothing, if the plugins are incompatible, cannot read a stored
-        object, or move an HTTP route without its idempotency keys. For each stored field that they no longer
-        declare, a warning explains how to rename or drop it.
-
-        A change that [deletes data](plugins.md#what-a-change-does-to-stored-data) is refused too, unless
-        `delete_data` is true. Timers without a method, removed maps and changed tiles get a warning.
+        Raises `PluginLoadError`, and changes nothing, if a cluster would [stop the update](../updates.md).
+        `delete_data` is the consent of `--yes`, and `allow_harm` that of `--allow-harm`. What a cluster only
+        reports, such as an invisible field or a change that breaks released clients, is a warning.
         """
-        for invisible in self._cluster.use(Deployment(plugins), delete_data=delete_data):
+        running = self._cluster.deployed()
+        new = Deployment(plugins, running if isinstance(running, Deployment) else None)
+        for invisible in self._cluster.use(new, delete_data=delete_data, allow_harm=allow_harm):
             warnings.warn(str(invisible), stacklevel=2)
 
     def check(self) -> None:

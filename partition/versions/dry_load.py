@@ -193,7 +193,9 @@ def _features(table: PluginTable) -> dict[str, tuple[int, str]]:
         }
         | table.newest_features
         | {name: f"plugin {name} renames a kind, a method, a map or tiles" for name in table.with_renames},
-        FeatureLevel.UPDATES: {name: f"plugin {name} migrates a type or arguments" for name in table.former_forms}
+        FeatureLevel.UPDATES: {
+            name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
+        }
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds

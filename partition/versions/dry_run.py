@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import errno
+import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from tempfile import TemporaryFile
 from typing import IO, Final
 
@@ -38,7 +40,9 @@ Exchange = Callable[[Request, float], Reply]
 class DryRun:
     """Raises PluginLoadError if the plugins, whose local `copies` these are, cannot be used."""
 
-    def __init__(self, exchange: Exchange, copies: Sequence[tuple[StagedPlugin, StagedPlugin | None]]) -> None:
+    def __init__(
+        self, exchange: Exchange, copies: Sequence[tuple[StagedPlugin, StagedPlugin | None]]
+    ) -> None:
         self._exchange = exchange
         self._copies = copies
 
@@ -77,7 +81,7 @@ class DryRun:
 def separate_process() -> Iterator[Exchange]:
     """Run `dry_load`. Time limits begin once its interpreter has started, which no plugin can speed up."""
     command, pipe = [sys.executable, "-P", "-m", "partition.versions.dry_load"], subprocess.PIPE
-    with suppress(BrokenPipeError), ExitStack() as stack:
+    with ExitStack() as stack:
         try:
             stderr = stack.enter_context(TemporaryFile())
             process = system.start_process(command, stdin=pipe, stdout=pipe, stderr=stderr)
@@ -98,7 +102,9 @@ def _end(process: subprocess.Popen[bytes]) -> None:
             system.kill_process_group(process.pid)
 
 
-def _exchange(process: subprocess.Popen[bytes], stderr: IO[bytes], request: Request, timeout_s: float) -> Reply:
+def _exchange(
+    process: subprocess.Popen[bytes], stderr: IO[bytes], request: Request, timeout_s: float
+) -> Reply:
     assert process.stdin is not None and process.stdout is not None
     with suppress(OSError):  # it has ended, which the missing reply shows
         write_frame(process.stdin, request)

@@ -18,6 +18,7 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.impacts import totals
 from connserver.plugin.reset_fields import distinct
 from partition.callbacks.plugin_table import PluginTable
+from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.planning import PlannedChange
@@ -63,7 +64,7 @@ class LiveScan:
         """Put players' names into a verdict."""
         impacts = []
         for impact in verdict.impacts:
-            impacts.append(self.values.with_names(impact))
+            impacts.append(with_names(impact, [self.values.store]))
             await asyncio.sleep(0)
         return replace(verdict, impacts=impacts)
 
@@ -74,7 +75,9 @@ class LiveScan:
         if self._scan is None:
             self._scan = await asyncio.to_thread(Scan, plan.old, table, self.values.store.counts(), plan.name)
         give_up_at = time.monotonic() + WRITE_BACK_WAIT_S * is_last
-        while not self._test_slice(self._scan) or (time.monotonic() < give_up_at and self.values.awaits_write_back):
+        while not self._test_slice(self._scan) or (
+            time.monotonic() < give_up_at and self.values.awaits_write_back
+        ):
             self._report("objects that were written meanwhile")
             await asyncio.sleep(0.001)
 
@@ -86,7 +89,9 @@ class LiveScan:
                 return not self.values.has_written
         return True
 
-    def conclude(self, plan: PlannedChange, accepted: Container[str], items: Iterable[Item] = ()) -> PlannedChange:
+    def conclude(
+        self, plan: PlannedChange, accepted: Container[str], items: Iterable[Item] = ()
+    ) -> PlannedChange:
         """Test the last items, and add what has been found since the dry run.
 
         Raises PluginLoadError if the change does harm that is not `accepted`.
@@ -100,11 +105,15 @@ class LiveScan:
             replace(each, count=len(set(each.affected) - known.get((each.text, each.noun), set())))
             if each.affected or (each.text, each.noun) in known
             else each
-            for each in map(self.values.with_names, late.impacts)
+            for each in (with_names(impact, [self.values.store]) for impact in late.impacts)
         ]
-        verdict = replace(early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets))
+        verdict = replace(
+            early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets)
+        )
         refused = [str(each) for each in verdict.impacts if each.harms and each.text not in accepted]
-        refused += [f"{each.text}." for each in verdict.resets if not (each.is_removed or each.key in accepted)]
+        refused += [
+            f"{each.text}." for each in verdict.resets if not (each.is_removed or each.key in accepted)
+        ]
         if refused and ALL_HARM not in accepted:
             raise PluginLoadError(
                 "the game has written values since the check that the change would harm; correct that, or "

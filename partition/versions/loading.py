@@ -198,11 +198,22 @@ class PluginLoader:
         check_needs(copy.manifest for copy, _ in copies)
         chosen = [self._load(copy) for copy, _ in copies]
         plugins = [each.plugin for each in chosen]
-        newer = [(self._plugins.get(copy.digest) or self._load(copy)).plugin for _, copy in copies if copy]
+        newer = [self._lender(copy) for _, copy in copies if copy]
+        upcoming = [
+            self._lender(self._copy(each, each.upcoming, code))
+            for each in plugin_set.plugins
+            if each.upcoming
+        ]
         packages, names = packages_of(plugins), [plugin.name for plugin in plugins]
         try:
             with preferring(packages):
-                table = assemble(plugins, newer, names if running else (), legacy=plugin_set.legacy_names)
+                table = assemble(
+                    plugins,
+                    newer,
+                    names if running else (),
+                    legacy=plugin_set.legacy_names,
+                    upcoming=upcoming,
+                )
                 if plugin_set.legacy is None and self._is_legacy(table):
                     table = assemble(plugins, newer, names, legacy=names)
             if self.needs_login:
@@ -220,12 +231,16 @@ class PluginLoader:
         methods = *table.client_methods(), *table.declared_internals
         signatures = [method.signature for method in methods if not is_server_code(method.function)]
         if any(kind.codecs for kind in table.kinds.by_name.values()) or any(
-            each.decode_result or any(map(has_new_type, each.parameters)) for each in signatures
+            each.result or any(map(has_new_type, each.parameters)) for each in signatures
         ):
             return False  # it could not have loaded these types
         level = stored_feature_level(self._node_dirs) or KNOWN
         # 0.6.0 would have stored the retentions. They also identify a backup, which has no feature level.
         return level < FeatureLevel.RETRIES or bool(retentions_of(table))
+
+    def _lender(self, copy: StagedPlugin) -> Plugin:
+        """Import a version for its migrations, which do not depend on the state of its globals."""
+        return (self._plugins.get(copy.digest) or self._load(copy)).plugin
 
     def _load(self, copy: StagedPlugin) -> _Import:
         loaded = self._plugins.get(copy.digest)

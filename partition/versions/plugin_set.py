@@ -45,7 +45,8 @@ class Version(Struct, frozen=True):
 class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
-    `newer` is the version that ran before a rollback, for as long as objects may need its down migrations.
+    `newer` is the version that ran before a rollback, for as long as values may need its migrations.
+    `upcoming` has been announced: other groups run it, and send values that need its type migrations.
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -54,11 +55,12 @@ class AttachedPlugin(Struct, frozen=True):
     timeout_ms: int
     previous: Version | None = None
     newer: Version | None = None
+    upcoming: Version | None = None
 
     @property
     def versions(self) -> tuple[Version, ...]:
         """The versions whose code is stored."""
-        versions = (self.chosen, self.previous, self.newer)
+        versions = (self.chosen, self.previous, self.newer, self.upcoming)
         return tuple(version for version in versions if version is not None)
 
     def fields(self) -> Fields:
@@ -69,7 +71,7 @@ class AttachedPlugin(Struct, frozen=True):
             "chosen": self.chosen.fields(),
             "previous": self.previous.fields() if self.previous else None,
             "lender": self.newer.fields() if self.newer else None,  # the stored name of `newer`
-        }
+        } | ({"upcoming": self.upcoming.fields()} if self.upcoming else {})
 
 
 class PluginSet(Struct, frozen=True):
@@ -77,7 +79,7 @@ class PluginSet(Struct, frozen=True):
 
     `once_sensitive` holds the (kind, field) pairs that earlier sets declared sensitive. Their values outlive
     the declaration, and stay hidden from operators. `fixed` holds the fixed options of the plugins that the
-    group has run, including detached ones.
+    group has run, including detached ones, and `declarations` their packed `Declarations`.
 
     `legacy` holds the digests of the versions that a release before 0.6.0 stored. It is None if the stored
     set does not say; `PluginLoader.load` then infers it.
@@ -88,6 +90,7 @@ class PluginSet(Struct, frozen=True):
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     fixed: FixedOptions = {}
     legacy: frozenset[str] | None = frozenset()
+    declarations: bytes = b""
 
     def find(self, name: str) -> AttachedPlugin | None:
         """The attached plugin of this name, if any."""
@@ -139,7 +142,7 @@ class PluginSet(Struct, frozen=True):
             )
         previous = plugin.chosen if version.digest != plugin.chosen.digest else plugin.previous
         new = replace(plugin, chosen=version, previous=previous, timeout_ms=timeout_ms or plugin.timeout_ms)
-        return self._replaced(new)
+        return self._replaced(replace(new, newer=plugin.newer or plugin.upcoming, upcoming=None))
 
     def rolled_back(self, name: str) -> PluginSet:
         """Return the set with a plugin's previous version.
@@ -149,12 +152,28 @@ class PluginSet(Struct, frozen=True):
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
-        new = replace(plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen)
+        new = replace(
+            plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen, upcoming=None
+        )
         return self._replaced(new)
+
+    def announced(self, name: str, version: Version | None) -> PluginSet:
+        """Return the same revision, in which a plugin expects this version, or else its previous one."""
+        plugin = self._attached(name)
+        return replace(
+            self._replaced(replace(plugin, upcoming=version or plugin.previous)), revision=self.revision
+        )
+
+    def reverting(self, name: str) -> PluginSet:
+        """Return the same revision, in which a reloaded plugin keeps migrations as after a rollback."""
+        plugin = self._attached(name)
+        return replace(
+            self._replaced(replace(plugin, newer=plugin.newer or plugin.previous)), revision=self.revision
+        )
 
     def without_newer(self, name: str) -> PluginSet:
         """Return the set without the down migrations of the version that a plugin was rolled back from."""
-        return self._replaced(replace(self._attached(name), newer=None))
+        return self._replaced(replace(self._attached(name), newer=None, upcoming=None))
 
     def keeping_newer(self, names: Container[str]) -> PluginSet:
         """Return the same revision, in which only these plugins still import a rolled-back version."""
@@ -181,6 +200,8 @@ class PluginSet(Struct, frozen=True):
         fields = {"revision": self.revision, "rows": [plugin.fields() for plugin in self.plugins]}
         if self.legacy is not None:
             fields["legacy"] = sorted(self.legacy)
+        if self.declarations:
+            fields["declarations"] = self.declarations
         if self.fixed:
             fields["fixed"] = self.fixed
         return {**fields, "sensitive": sorted(self.once_sensitive)} if self.once_sensitive else fields
@@ -193,7 +214,9 @@ class PluginSet(Struct, frozen=True):
         fixed = fields.get("fixed", {})
         is_known = "legacy" in fields or RETENTIONS in fixed  # 0.6.0 was the first to store retentions
         legacy = frozenset(fields.get("legacy", ())) if is_known else None
-        return cls(fields["revision"], plugins, once_sensitive, fixed, legacy)
+        return cls(
+            fields["revision"], plugins, once_sensitive, fixed, legacy, fields.get("declarations", b"")
+        )
 
     def check_invariants(self) -> None:
         """Assert that each plugin is attached once, and that its previous version has different code."""
@@ -207,7 +230,12 @@ def _attached_plugin(fields: Mapping[str, Any]) -> AttachedPlugin:
     chosen = _version(fields["chosen"])
     assert chosen is not None
     return AttachedPlugin(
-        fields["name"], chosen, fields["timeout_ms"], _version(fields["previous"]), _version(fields["lender"])
+        fields["name"],
+        chosen,
+        fields["timeout_ms"],
+        _version(fields["previous"]),
+        _version(fields["lender"]),
+        _version(fields.get("upcoming")),
     )
 
 

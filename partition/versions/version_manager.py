@@ -10,56 +10,46 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from connserver import system
 from connserver.cluster.admin_api.plugins import (
     ATTACHED,
     MAX_FOLDER_CHARS,
-    ChangePlugin,
-    CheckPluginChange,
     GroupPlugins,
-    ImpactRow,
-    InvisibleFieldRow,
     PluginChanged,
-    PluginPlan,
     PluginRow,
-    ResetFieldRow,
 )
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_COUNT_S, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
-from connserver.plugin.impacts import Impact
-from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
-from connserver.plugin.reset_fields import ResetField
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import convert
-from partition.callbacks.fixed_options import refuse_changed_options, remember_options
+from partition.callbacks.fixed_options import remember_options
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import StoredData, stored_data
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.groups import known_groups
+from partition.objects.image_tables import ImageSnapshot
 from partition.objects.store import Store
-from partition.versions.dry_load import MemoryBudget, dry_load
-from partition.versions.impact.assess import assess
-from partition.versions.impact.census import Census
-from partition.versions.impact.retentions import refuse_lowered_retentions
+from partition.versions import dry_run
+from partition.versions.compatibility.declarations import Declarations, declarations_of
+from partition.versions.compatibility.scan import Item, Scope
+from partition.versions.dry_load import Load, MemoryBudget
 from partition.versions.loading import (
     DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
     PluginLoader,
     no_plugins,
 )
+from partition.versions.planning import PlanInput, PlannedChange, PluginChange
 from partition.versions.plugin_set import (
     PLUGIN_SET_KIND,
     AttachedPlugin,
@@ -70,70 +60,8 @@ from partition.versions.plugin_set import (
     read_plugin_set,
     write_plugin_set,
 )
-from partition.versions.staging import StagingFolder
-
-
-class PluginChange(Struct, frozen=True):
-    """An operator's command to change the plugins of a group.
-
-    `code` is the package of a new version, which was read from `folder`. `revision` is that of the plugin set
-    against which the command was checked, or None if it was not checked.
-    """
-
-    action: str
-    name: str
-    code: bytes
-    folder: str
-    timeout_ms: int | None
-    revision: int | None
-
-    @classmethod
-    def of(cls, request: CheckPluginChange | ChangePlugin) -> PluginChange:
-        """Return the change that a request asks for. Raises ValueError if it does not fit its action."""
-        if not request.name and request.action != "attach":
-            raise ValueError("`name` must be the name of a plugin")
-        if bool(request.code) != (request.action in ("attach", "reload")):
-            raise ValueError("`code` is required for attach and reload, and not allowed for other actions")
-        return cls(
-            request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
-        )
-
-
-class PlannedChange(Struct, frozen=True):
-    """A change: the plugin sets before and after it, the code it needs, and what its dry run found.
-
-    `invisible` lists the stored fields that the new plugins no longer declare, and `resets` the fields that
-    lose their values. `shorter_kept_s` lists each room kind whose empty rooms are deleted sooner, with the
-    old and the new time.
-    """
-
-    before: PluginSet
-    plugin_set: PluginSet
-    code: dict[str, bytes]
-    name: str
-    invisible: tuple[InvisibleField, ...] = ()
-    shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
-    resets: tuple[ResetField, ...] = ()
-    warnings: tuple[str, ...] = ()
-    impacts: tuple[Impact, ...] = ()
-
-    def describe(self) -> PluginPlan:
-        """The result of the operator's command."""
-        before, after = self.before.find(self.name), self.plugin_set.find(self.name)
-        return PluginPlan(
-            name=self.name,
-            revision=self.before.revision,
-            was=before.chosen.version if before else "",
-            now=after.chosen.version if after else "",
-            digest=after.chosen.digest if after else "",
-            invisible=[convert(field.row(), InvisibleFieldRow) for field in self.invisible],
-            impacts=[ImpactRow(**asdict(impact)) for impact in self.impacts],
-            shorter_kept_s=list(self.shorter_kept_s),
-            warnings=list(self.warnings),
-            resets=[
-                ResetFieldRow(reset.kind, reset.field, reset.text, reset.is_removed) for reset in self.resets
-            ],
-        )
+from partition.versions.repairs import check_repaired
+from partition.versions.staging import StagedPlugin, StagingFolder, with_source_paths
 
 
 class VersionManager:
@@ -270,17 +198,13 @@ class VersionManager:
                 raise
             repaired, self._repaired_code = self._read_folders(plugin_set)
             code = {**read_code(store), **self._repaired_code}
-            self._check_repaired(repaired, code, store)
-            self.load(repaired, code)
+            self.load(self._check_repaired(repaired, code, store), code)
             self._unloadable = plugin_set
 
-    def _check_repaired(self, repaired: PluginSet, code: Mapping[str, bytes], store: Store) -> None:
-        """Refuse edited files that change a fixed option or delete data: no reload has checked them."""
+    def _check_repaired(self, repaired: PluginSet, code: Mapping[str, bytes], store: Store) -> PluginSet:
         with self._lock:
             try:
-                table = self._loader.load(repaired, code).table
-                refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
-                refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
+                return check_repaired(repaired, self._loader.load(repaired, code).table, store)
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise
@@ -288,7 +212,7 @@ class VersionManager:
     def _read_folders(self, plugin_set: PluginSet) -> tuple[PluginSet, dict[str, bytes]]:
         code: dict[str, bytes] = {}
         for plugin in plugin_set.plugins:
-            if plugin.newer is not None and self._loader.is_blocked(plugin.newer):
+            if any(each and self._loader.is_blocked(each) for each in (plugin.newer, plugin.upcoming)):
                 plugin_set = plugin_set.without_newer(plugin.name)
             folder = plugin.chosen.folder
             try:
@@ -338,7 +262,10 @@ class VersionManager:
             )
             self._last_image = self._plugin_set_image(store)
         if stored is None:
-            first = replace(self.current, plugin_set=PluginSet(1, self.current.plugin_set.plugins))
+            # Objects without a plugin set were stored by versions of which nothing is known.
+            declarations = b"" if store.counts() else declarations_of(self.current.table).packed()
+            plugin_set = PluginSet(1, self.current.plugin_set.plugins, declarations=declarations)
+            first = replace(self.current, plugin_set=plugin_set)
             self._write_plugin_set(first, self._configured_code, store, objects)
 
     def _write_plugin_set(
@@ -355,86 +282,85 @@ class VersionManager:
 
     # --- changes by operators ---
 
-    def plan_input(self, store: Store) -> tuple[PluginSet, dict[str, bytes], StoredData]:
-        """Collect what `plan` needs from the store: the plugin set, its code, and samples of objects."""
-        plugin_set = read_plugin_set(store, self._first_partition(store))
-        stored = stored_data(
-            store,
-            self.current.table,
-            PLUGIN_SAMPLE_OBJECTS,
-            PLUGIN_SAMPLE_BYTES,
-            remembered=plugin_set.fixed if plugin_set else {},
-            now=time.time(),
+    def plan_input(self, store: Store, *, with_objects: bool = True) -> PlanInput:
+        """Collect what `plan` needs from the store."""
+        stored_set = read_plugin_set(store, self._first_partition(store))
+        return PlanInput(
+            stored_set or self.current.plugin_set,
+            read_code(store) if stored_set else dict(self._configured_code),
+            stored_data(
+                store, self.current.table, remembered=stored_set.fixed if stored_set else {}, now=time.time()
+            ),
+            store.snapshot() if with_objects else ImageSnapshot(),
         )
-        if plugin_set is None:
-            return self.current.plugin_set, dict(self._configured_code), stored
-        return plugin_set, read_code(store), stored
 
     def plan(
         self,
         change: PluginChange,
-        plan_input: tuple[PluginSet, dict[str, bytes], StoredData],
+        group: PlanInput,
+        read: Callable[[Scope], Iterable[list[Item]]],
         spare: int | None = None,
         level: Callable[[], int] = lambda: KNOWN,
     ) -> PlannedChange:
         """Compute a change and test it in a separate process, where new code may use `spare` bytes.
 
-        Raises PluginLoadError if it is refused. Blocks: call it in a thread.
+        `read` yields the values to test. Raises PluginLoadError if the change is refused. Blocks: call it in
+        a thread.
         """
-        before, code, stored = plan_input
-        plan = self.untested_plan(change, before, code)
-        after = plan.plugin_set
-        with self._lock:
-            copies = self._loader.staged(after, code)
-            libraries, folders = list(self._loader.libraries), self._loader.imported_folders()
-        budget = None if spare is None else MemoryBudget(spare, libraries, folders)
-        check_needs(copy.manifest for copy, _ in copies)
-        running = [plugin.name for plugin in after.plugins if plugin.chosen.digest in before.digests]
-        if change.action == "rollback":
-            # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
-            stored = replace(stored, key_scopes=())
-        run = partial(
-            dry_load,
-            copies,
-            stored,
-            needs_login=self._loader.needs_login,
-            running=running,
-            budget=budget,
-            legacy=after.legacy_names,
-        )
-        dry_run = run()
-        if plan.name in dry_run.levels and level() < dry_run.levels[plan.name]:
-            raise PluginLoadError(
-                f"{dry_run.new_features[plan.name]}, which the previous release cannot do; "
-                "run `cs-cluster upgrade --finish` first"
-            )
-        impacts = assess(
-            self.current.table,
-            dry_run.outline,
-            stored,
-            lambda arguments: run(arguments=arguments).accepted,
-            PLUGIN_COUNT_S,
-        )
-        kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
-        shorter = [
-            (kind, kept_s[kind], new)
-            for kind, new in dry_run.outline.kept_s.items()
-            if new < kept_s.get(kind, 0)
-        ]
-        return replace(
-            plan,
-            # A version may have been rolled back because importing it crashes workers.
-            plugin_set=after.keeping_newer(dry_run.needs_newer),
-            invisible=dry_run.invisible,
-            shorter_kept_s=tuple(shorter),
-            resets=dry_run.resets,
-            impacts=(*impacts, *dry_run.dropped),
-            warnings=(
-                *dry_run.warnings,
-                *self.current.legacy_notes(dry_run.differences),
+        plan, running = self.untested_plan(change, group.plugin_set, group.code), self.current
+        old = declarations_of(running.table).with_history(Declarations.unpack(group.plugin_set.declarations))
+        plan = replace(plan, old=old)
+        # Moved routes must not block a rollback: the previous version cannot be edited, and finds its keys.
+        stored = replace(group.stored, key_scopes=()) if change.action == "rollback" else group.stored
+        while True:
+            with self._lock:
+                copies = self._loader.staged(plan.plugin_set, plan.code)
+                request = self._load_request(plan, copies, stored, spare)
+            with dry_run.separate_process() as exchange:
+                run = dry_run.DryRun(exchange, copies)
+                loaded = run.load(request)
+                is_revert = loaded.lacks_migrations and change.action == "reload"
+                if is_revert and (reverting := plan.plugin_set.reverting(plan.name)) != plan.plugin_set:
+                    plan = replace(plan, plugin_set=reverting)
+                    continue
+                needed, feature = loaded.features.get(plan.name, (0, ""))
+                if level() < needed:
+                    raise PluginLoadError(
+                        f"{feature}, which the previous release cannot do; "
+                        "run `cs-cluster upgrade --finish` first"
+                    )
+                verdict = run.scan(read(loaded.scope))
+            warnings = [
+                *(with_source_paths(text, copies) for text in loaded.warnings),
+                *verdict.warnings,
+                *running.legacy_notes(loaded.differences),
                 *self._loader.library_warnings(copies),
-                *_still_imported(after, dry_run.needs_newer),
-            ),
+            ]
+            return plan.checked(loaded, replace(verdict, warnings=warnings), running.table, group)
+
+    def _load_request(
+        self,
+        plan: PlannedChange,
+        copies: list[tuple[StagedPlugin, StagedPlugin | None]],
+        stored: StoredData,
+        spare: int | None,
+    ) -> Load:
+        check_needs(copy.manifest for copy, _ in copies)
+        loader = self._loader
+        return Load(
+            plugins=[str(copy.manifest.folder) for copy, _ in copies],
+            newer=[str(newer.manifest.folder) for _, newer in copies if newer is not None],
+            stored=stored,
+            old=plan.old,
+            changed=plan.name,
+            needs_login=loader.needs_login,
+            running=[
+                each.name for each in plan.plugin_set.plugins if each.chosen.digest in plan.before.digests
+            ],
+            legacy=plan.plugin_set.legacy_names,
+            budget=None
+            if spare is None
+            else MemoryBudget(spare, [*loader.libraries], loader.imported_folders()),
         )
 
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
@@ -461,6 +387,8 @@ class VersionManager:
             return change.name, before.detached(change.name)
         if change.action == "rollback":
             return change.name, before.rolled_back(change.name)
+        if not change.code:
+            return change.name, before.announced(change.name, None)
         copy = self._loader.stage(change.code, change.folder)
         manifest = copy.manifest
         code[copy.digest] = change.code
@@ -468,6 +396,8 @@ class VersionManager:
         if change.action == "attach":
             timeout_ms = change.timeout_ms or DEFAULT_HANDLER_TIMEOUT_MS
             return manifest.name, before.attached(manifest.name, version, timeout_ms)
+        if change.action == "announce":
+            return manifest.name, before.announced(manifest.name, version)
         if manifest.name != change.name:
             raise PluginLoadError(f"{change.folder} contains plugin {manifest.name}, not {change.name}")
         return change.name, before.reloaded(change.name, version, change.timeout_ms)
@@ -556,15 +486,6 @@ def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> Ve
         node_dir=node_dir,
     )
     return VersionManager(group, config.groups, loader, configured)
-
-
-def _still_imported(plugin_set: PluginSet, names: Collection[str]) -> list[str]:
-    return [
-        f"plugin {plugin.name}: workers still import version {plugin.newer.version} for its down migrations; "
-        "to end that, reload a version that has those migrations or the newer schemas"
-        for plugin in plugin_set.plugins
-        if plugin.newer is not None and plugin.name in names
-    ]
 
 
 def _describe(plugin: AttachedPlugin, state: str) -> dict[str, Any]:

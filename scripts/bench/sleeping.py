@@ -21,21 +21,18 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from functools import partial
 from math import inf
 from pathlib import Path
 
 from connserver import Context, Member, Object, Plugin, RoomObject, shared
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import RequestKind
-from connserver.limits import PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
 from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, pack
 from connserver.world import Avatar, Entity, TileMap, World
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.stored_data import stored_data
 from partition.objects.store import Store
 
 try:
@@ -152,7 +149,6 @@ def measure(file: Path) -> None:
     first = promote(store, table, START)
     first.room_services.downtime.record_time()
     groups = [first]
-    limits = PLUGIN_SAMPLE_OBJECTS, PLUGIN_SAMPLE_BYTES
     reloaded, migrated = game(), game(schema=2)
     store = Store()
     store.load(first.store)
@@ -163,7 +159,6 @@ def measure(file: Path) -> None:
     gc.freeze()
     operations: dict[str, Callable[[], object]] = {
         "failover": lambda: groups.append(promote(store, table, START + OUTAGE_S)),
-        "plugin check": partial(stored_data, store, table, *limits, remembered={}, now=START),
         "reload": lambda: groups[-1].use(reloaded),
         "reload with a migration": lambda: groups[-1].use(migrated),
     }

@@ -6,19 +6,17 @@ pair of shapes that no rule here recognizes as equal or wider is therefore a dif
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from connserver.protocol.plain_values import plain_set
-from partition.versions.compatibility.shapes import values_at
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.protocol.plain_values import plain_set
 from partition.versions.compatibility.declarations import GAME_CODE, Declarations, Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
 from partition.versions.compatibility.scalars import compare_limits, compare_members, is_wider
-from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted
+from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted, values_at
 
 _SEQUENCES: Final = {"list", "set", "tuple"}
 
@@ -35,7 +33,11 @@ def compare(old: Declarations, new: Declarations) -> Comparison:
     """Find all that `new` may read otherwise than `old` has written it, and all that clients would notice."""
     return Comparison(
         {name: _differences(old.kinds[name], each) for name, each in new.kinds.items() if name in old.kinds},
-        {name: _differences(old.handlers[name], each) for name, each in new.handlers.items() if name in old.handlers},
+        {
+            name: _differences(old.handlers[name], each)
+            for name, each in new.handlers.items()
+            if name in old.handlers
+        },
         [*_broken_requests(old, new), *_broken_updates(old, new)],
     )
 
@@ -59,20 +61,28 @@ def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
         ignored = new.sent[name].is_open
         for each in _differences(declared, new.sent[name]):
             if each.effect in HARMFUL or (each.effect is Effect.HIDES and (each.place.new or not ignored)):
-                remedy = "accept both forms until they have updated" if "converted=" in each.remedy else each.remedy
-                yield f"Calls of {name} by released clients may fail: {each.change}. To keep them working, {remedy}."
+                remedy = (
+                    "accept both forms until they have updated"
+                    if "converted=" in each.remedy
+                    else each.remedy
+                )
+                yield f"Released clients may fail to call {name}: {each.change}. To prevent that, {remedy}."
 
 
 def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
     """Clients are expected to tolerate further fields and enum members, but not replaced ones."""
     for name in (name for name in old.received if name in new.received):
         before, after = old.received[name], new.received[name]
-        if any(ANY in slot.shape.options for each in (before, after) if (slot := each.shape.slots.get("result"))):
+        if any(
+            ANY in slot.shape.options for each in (before, after) if (slot := each.shape.slots.get("result"))
+        ):
             continue
         forwards, backwards = _differences(before, after), _differences(after, before)
         added = {str(each.place) for each in backwards if each.effect is Effect.UNLISTED}
         places = {str(each.place) for each in backwards if each.effect is Effect.REJECTS}
-        places |= {str(each.place) for each in forwards if each.effect is Effect.MISREADS or str(each.place) in added}
+        places |= {
+            str(each.place) for each in forwards if each.effect is Effect.MISREADS or str(each.place) in added
+        }
         if places:
             yield (
                 f"Released clients may misread {name}, because {', '.join(sorted(places))} changes or is "
@@ -135,7 +145,9 @@ class _Shapes:
                 yield _retyped(old, new, here)
                 continue
             successor = max(candidates, key=lambda each: _likeness(option, each))
-            rivals = [each for each in candidates if each is not successor and not _are_distinct(option, each)]
+            rivals = [
+                each for each in candidates if each is not successor and not _are_distinct(option, each)
+            ]
             if new is not successor:
                 here = replace(here, new=(*here.new, Option(new, successor)))
             yield from self.compare(option, successor, here)
@@ -198,7 +210,11 @@ class _Shapes:
         stored = place.member
         is_new = (old.name, old.conversions) != (new.name, new.conversions)
         if is_new and new.is_one_way and (new.name or old.is_required):
-            option = f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}' if new.name else f'dropped={{"{stored}": VALUE}}'
+            option = (
+                f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}'
+                if new.name
+                else f'dropped={{"{stored}": VALUE}}'
+            )
             yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
         if not new.name:
             yield Difference(Effect.MIGRATES, place, f"{place} is dropped", removed=old.shape)
@@ -207,7 +223,9 @@ class _Shapes:
             change = f"{place} is renamed to {new.name}, which has a value too"
             yield Difference(Effect.COLLIDES, place, change, "choose another name", _holds(stored, ""))
         converts = place.is_converted or bool(new.conversions)
-        inner = replace(_into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts)
+        inner = replace(
+            _into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts
+        )
         if is_new and stored == new.name:
             change = f"{place} is not converted where an old value has the new type too"
             remedy = "rename it in the same call of plugin.migrate"
@@ -237,7 +255,8 @@ class _Shapes:
             Effect.LOSES,
             place,
             f"{place} is removed while {successors[0]} is new",
-            place.migration(f'renamed={{"{name}": "{successors[0]}"}}') + f', or dropped=["{name}"] if they are unrelated',
+            place.migration(f'renamed={{"{name}": "{successors[0]}"}}')
+            + f', or dropped=["{name}"] if they are unrelated',
             _holds(name, default),
             slot.shape,
             tuple(successors),
@@ -261,7 +280,13 @@ def _has_duplicates(items: Any) -> bool:
 
 def _likeness(old: Shape, new: Shape) -> tuple[int, ...]:
     common = len(old.slots.keys() & new.slots) + len(old.members.keys() & new.members)
-    return old == new, (old.form, old.name) == (new.form, new.name), not _are_distinct(old, new), old.form == new.form, common
+    return (
+        old == new,
+        (old.form, old.name) == (new.form, new.name),
+        not _are_distinct(old, new),
+        old.form == new.form,
+        common,
+    )
 
 
 def _are_distinct(old: Shape, new: Shape) -> bool:
@@ -299,7 +324,8 @@ def _forgotten(slot: Slot, place: Place) -> Difference:
         Effect.LOSES,
         place,
         f"{place} is no longer read as {slot.name}",
-        place.migration(f'renamed={{"{place.member}": "{slot.name}"}}') + ", and keep that in all later versions",
+        place.migration(f'renamed={{"{place.member}": "{slot.name}"}}')
+        + ", and keep that in all later versions",
         _holds(place.member, ""),
     )
 

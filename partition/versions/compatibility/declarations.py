@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from connserver.protocol.objects import Object
-from partition.objects.kinds import REQUIRED
 import typing
 import zlib
 from collections.abc import Iterable, Mapping
@@ -34,12 +32,13 @@ from connserver.protocol.annotations import (
     read_annotation,
 )
 from connserver.protocol.introspection import is_built_in
+from connserver.protocol.objects import Object
 from connserver.protocol.plain_values import to_plain
 from connserver.protocol.records import pack_record
 from partition.callbacks.arguments import Signature
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.objects.former_forms import FormerForms, Step, enum_of, stored_values
-from partition.objects.kinds import Field, Kind
+from partition.objects.kinds import REQUIRED, Field, Kind
 from partition.objects.translators import Translators
 from partition.versions.compatibility.shapes import ANY, Shape, Slot
 
@@ -118,13 +117,13 @@ def stored_handlers(table: PluginTable) -> dict[str, Method | DurableFunction]:
 def declarations_of(table: PluginTable) -> Declarations:
     """Describe these plugins."""
     kinds = [kind for kind in table.kinds.by_name.values() if kind.plugin]
-    methods, forms = table.client_handlers(), table.former_forms.values()
+    methods = table.client_handlers()
     received = {
-        f"the kind {kind.name}": _Describer(table, kind.plugin, "received").visible_fields(kind) for kind in kinds
+        f"the kind {kind.name}": _Describer(table, kind.plugin, "received").visible_fields(kind)
+        for kind in kinds
     }
     for name, each in methods.items():
         received[f"the reply of {name}"] = _Describer(table, each.plugin, "received").reply(each.signature)
-    own = [str(migration) for each in forms for listed in each.own.values() for migration in listed]
     return Declarations(
         {kind.name: _Describer(table, kind.plugin, "field").kind(kind) for kind in kinds},
         {
@@ -134,7 +133,7 @@ def declarations_of(table: PluginTable) -> Declarations:
         {name: _Describer(table, each.plugin, "sent").request(each) for name, each in methods.items()},
         received,
         table.user_kind,
-        tuple(own),
+        tuple(table.type_migrations),
         tuple(table.plugins),
     )
 
@@ -165,7 +164,11 @@ class _Describer:
 
     def _fields(self, fields: Iterable[Field]) -> dict[str, Slot]:
         return {
-            each.name: self._slot(Member(each.name, each.declared, default=NO_DEFAULT if each.default is REQUIRED else each.default))
+            each.name: self._slot(
+                Member(
+                    each.name, each.declared, default=NO_DEFAULT if each.default is REQUIRED else each.default
+                )
+            )
             for each in fields
         }
 
@@ -186,7 +189,9 @@ class _Describer:
 
     def shape(self, type_: Type) -> Shape:
         if isinstance(type_, OneOf):
-            return Shape("union", items=tuple(each for option in type_.options for each in self.shape(option).options))
+            return Shape(
+                "union", items=tuple(each for option in type_.options for each in self.shape(option).options)
+            )
         if isinstance(type_, Unknown):  # only a return type can be
             is_deferred = typing.get_origin(type_.annotation) in (Reply, Result)
             return self._promised(type_.annotation) if is_deferred else ANY
@@ -206,7 +211,9 @@ class _Describer:
                 return Shape("set" if type_.cls in (set, frozenset) else "list", items=(self.shape(item),))
             case TupleOf(items):
                 labels = getattr(type_.cls, "_fields", ())
-                return Shape("tuple", type_.cls.__name__ if labels else "", tuple(map(self.shape, items)), labels)
+                return Shape(
+                    "tuple", type_.cls.__name__ if labels else "", tuple(map(self.shape, items)), labels
+                )
             case MapOf(item, key):
                 return Shape("map", items=(self.shape(key or Primitive("text")), self.shape(item)))
         assert isinstance(type_, Record)
@@ -216,16 +223,24 @@ class _Describer:
         cls = enum_of(type_)
         if isinstance(type_, Choice):
             names = [each.name if isinstance(each, Enum) else "" for each in type_.members or type_.values]
-            primitives = tuple(self.shape(read_annotation(each)) for each in dict.fromkeys(map(type, type_.values)))
-            shape = Shape("choice", items=primitives, members=dict(zip(map(repr, type_.values), names, strict=True)))
+            primitives = tuple(
+                self.shape(read_annotation(each)) for each in dict.fromkeys(map(type, type_.values))
+            )
+            shape = Shape(
+                "choice", items=primitives, members=dict(zip(map(repr, type_.values), names, strict=True))
+            )
         elif cls is not None:
             shape = Shape("flags", members={repr(bit): name for bit, name in stored_values(cls).items()})
         else:
-            return Shape(type_.name, type_.cls.__name__ if type_.cls else "", labels=self._kinds(type_.targets))
+            return Shape(
+                type_.name, type_.cls.__name__ if type_.cls else "", labels=self._kinds(type_.targets)
+            )
         if cls is None:
             return shape
         former = {repr(old): name for old, name in self._translators.members(cls).items()}
-        aliases = tuple(f"{alias}={each.name}" for alias, each in cls.__members__.items() if alias != each.name)
+        aliases = tuple(
+            f"{alias}={each.name}" for alias, each in cls.__members__.items() if alias != each.name
+        )
         return replace(shape, name=cls.__name__, former=former, labels=aliases)
 
     def _kinds(self, targets: Iterable[Any]) -> tuple[str, ...]:

@@ -61,7 +61,8 @@ class Place(Struct, frozen=True):
     def migration(self, option: str) -> str:
         """Tell the game's author how to declare a migration of the owner."""
         if self.schema:
-            return f"declare {self.owner} with schema={self.schema}, and add plugin.migrate({self.owner}, to={self.schema}, {option})"
+            line = f"plugin.migrate({self.owner}, to={self.schema}, {option})"
+            return f"declare {self.owner} with schema={self.schema}, and add {line}"
         return f"add plugin.migrate({self.owner}, {option})"
 
 
@@ -87,7 +88,8 @@ class Difference(Struct, frozen=True):
         place = self.place
         if self.effect in (Effect.LOSES, Effect.COLLIDES):
             return any(
-                self.affects(each) and not (place.is_converted and any(name in each for name in self.successors))
+                self.affects(each)
+                and not (place.is_converted and any(name in each for name in self.successors))
                 for each in values_at(after, place.new)
             )
         values = values_at(before, place.old)

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from connserver.plugin.impacts import MAX_AFFECTED, Impact
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.objects import copied
 from connserver.protocol.plain_values import to_plain
 from partition.objects.former_forms import FormerForms
+from partition.objects.kinds import NAME, USER
+from partition.objects.store import Store
 from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect
 from partition.versions.compatibility.shapes import values_at
 
 
 class Findings:
-    """Its impacts name objects by ID; `GroupValues.with_names` replaces those with players' names."""
+    """Its impacts name objects by ID; `with_names` replaces those with players' names."""
 
     def __init__(self) -> None:
         self._counts: Counter[Impact] = Counter()
@@ -38,9 +40,35 @@ class Findings:
     def impacts(self) -> list[Impact]:
         """Return what has been counted."""
         return [
-            replace(key, count=count, example=self._examples.get(key, ""), affected=tuple(self._affected[key]))
+            replace(
+                key, count=count, example=self._examples.get(key, ""), affected=tuple(self._affected[key])
+            )
             for key, count in self._counts.items()
         ]
+
+
+class _Named(msgspec.Struct):
+    name: str = msgspec.field(default="", name=NAME)
+
+
+_decode_name = msgspec.msgpack.Decoder(_Named).decode
+
+
+def with_names(impact: Impact, stores: Sequence[Store]) -> Impact:
+    """Name the objects of one of a scan's impacts, and begin its example with the first."""
+    names = tuple(_name(oid, stores) for oid in impact.affected)
+    return replace(impact, affected=names, example=f"{names[0]}{impact.example}.") if names else impact
+
+
+def _name(oid: str, stores: Sequence[Store]) -> str:
+    for store in stores:
+        store.pack_excess()
+        if (image := store.image(parse_oid(oid))) is not None:
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):
+                if name := _decode_name(image.data or b"").name:
+                    return f"{USER if image.oid == named_id(USER, name) else image.kind} {name}"
+            return f"{image.kind} {oid}"
+    return f"object {oid}"
 
 
 def sentence(difference: Difference, consequence: str) -> str:

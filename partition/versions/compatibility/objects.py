@@ -54,7 +54,8 @@ class KindScan:
         self._compared = [
             each
             for each in differences
-            if each.effect in (*HARMFUL, Effect.CONVERTS, Effect.COLLIDES) and (each.place.old or each.place.member not in old.transients)
+            if each.effect in (*HARMFUL, Effect.CONVERTS, Effect.COLLIDES)
+            and (each.place.old or each.place.member not in old.transients)
         ]
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
@@ -95,7 +96,9 @@ class KindScan:
         if live and before is not None and after is not None:
             values = msgpack.unpackb(live.values)
             before |= values if live.schema == self._old.schema else {}
-            after |= kind.translate(migrate_transients(kind, live.image, TransientValues(values, live.schema)))
+            after |= kind.translate(
+                migrate_transients(kind, live.image, TransientValues(values, live.schema))
+            )
         changes = silent_changes(self._compared, before, after, self._forms)
         for text, place in {sentence(each, "which changes {}"): each.place for each in changes}.items():
             self._findings.add(text, noun, image.oid, f", in {dotted(place.old) or place.member}")
@@ -125,7 +128,10 @@ class KindScan:
 
     def _find_resets(self, image: Image, live: LiveValues | None) -> None:
         kind = self._kind
-        for reset in (*resets_of_image(kind, image, self._stored), *(resets_of_values(kind, live) if live else ())):
+        for reset in (
+            *resets_of_image(kind, image, self._stored),
+            *(resets_of_values(kind, live) if live else ()),
+        ):
             self.resets[reset.field, reset.is_removed] = reset
 
     def _report_unreadable(self, image: Image, error: Exception, before: Any, after: Any) -> None:
@@ -156,7 +162,9 @@ class KindScan:
                 continue  # the server's own field, in a world that has lost its floors
             successors = removed.get(path, ())
             if (objects := self.invisible[path] if self.reads_all else None) != 0:
-                yield InvisibleField(kind.name, path, objects, kind.schema, successors[0] if len(successors) == 1 else "")
+                yield InvisibleField(
+                    kind.name, path, objects, kind.schema, successors[0] if len(successors) == 1 else ""
+                )
 
     def dropped_fields(self) -> Iterator[Impact]:
         """After the scan, yield the fields that new migrations remove. Writing one is the consent to that.
@@ -186,7 +194,11 @@ class KindScan:
         nested = {path.rpartition(".")[2] for each in kind.fields.values() for path, _ in each.type.members}
         for path, name in last_step.moved.items() if isinstance(last_step, DeclaredMigration) else ():
             is_hidden = any(each.rpartition(".")[2] == name for each in self.invisible)
-            if path.partition(".")[0] in self._stored and is_hidden and name not in (nested if "." in path else kind.fields):
+            if (
+                path.partition(".")[0] in self._stored
+                and is_hidden
+                and name not in (nested if "." in path else kind.fields)
+            ):
                 text = (
                     f"Migrating the kind {kind.name} to schema {kind.schema} renames {path} to {name}, which "
                     "is not declared, so the game loses it in up to {}. Check the spelling."

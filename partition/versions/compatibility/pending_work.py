@@ -111,13 +111,19 @@ class WorkScan:
             if name in self._differences and arguments is not None and not is_client_call(name):
                 for text in dict.fromkeys(self._problems(name, arguments, record)):
                     self._findings.add(text, noun, oid)
-            elif name in self._removed or (name not in self._handlers and name.partition(".")[0] in self._rechecked):
+            elif name in self._removed or (
+                name not in self._handlers and name.partition(".")[0] in self._rechecked
+            ):
                 harms = arguments is not None and self._is_stranded(name)
                 self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
 
     def _is_stranded(self, name: str) -> bool:
         """A client gets an error instead, and detaching a plugin is meant to suspend its work."""
-        return name in self._removed and self._old[name].plugin in self._table.plugins and not is_client_call(name)
+        return (
+            name in self._removed
+            and self._old[name].plugin in self._table.plugins
+            and not is_client_call(name)
+        )
 
     def _problems(self, name: str, arguments: dict[str, Any], record: dict[str, Any]) -> Iterator[str]:
         """No message quotes an argument, because operators must not see those."""
@@ -136,7 +142,9 @@ class WorkScan:
                 "dropped with plugin.migrate, and let each conversion accept all old values."
             )
             return
-        for each in silent_changes(differences, arguments, after, self._table.former_forms.get(handler.plugin)):
+        for each in silent_changes(
+            differences, arguments, after, self._table.former_forms.get(handler.plugin)
+        ):
             yield sentence(each, f"which changes {{}} of {name}")
         if awaited is not None and awaited.shape != ANY:
             yield from self._problems_of_result(name, record.get("parked"))
@@ -171,5 +179,7 @@ class WorkScan:
             for each in differences:
                 if each.effect in HARMFUL and not is_client_call(name):
                     is_silent = each.effect in SILENT
-                    consequence = f"so calls of {name} from the other groups may {'change' if is_silent else 'fail'}"
+                    consequence = (
+                        f"so calls of {name} from the other groups may {'change' if is_silent else 'fail'}"
+                    )
                     yield Impact(sentence(each, consequence), "call", 1, harms=is_silent)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 
 import msgpack
@@ -12,11 +11,8 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.plugin.reset_fields import ResetField
-from connserver.protocol.packing import reusable_packer
-from partition.objects.conversion import Conversion, TransientValues, convert, image_in_schema
+from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.kinds import MISFIT_ERRORS, Kind
-from partition.objects.store import Store
-
 
 
 class LiveValues(Struct, frozen=True):

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from partition.versions.compatibility.differences import Difference, Effect, Place
@@ -43,7 +42,7 @@ def _implies(old: str, new: str) -> bool:
 def compare_members(old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
     """Yield the values of an enum that are gone, or stand for another member."""
     was, now, current_names = old.former | old.members, new.former | new.members, set(new.members.values())
-    moved, replaced, removed, migrated = {}, {}, {}, {}
+    moved, replaced, removed, migrated = (dict[str, str]() for _ in range(4))
     for value, name in was.items():
         renamed = new.former.get(repr(name), name)
         if value not in now:
@@ -66,15 +65,20 @@ def compare_members(old: Shape, new: Shape, place: Place) -> Iterator[Difference
 
     if moved:
         value, name = next(iter(moved.items()))
-        change = f"{new}.{name} is read as {now[value]}" if value in now else f"{new}.{name} has another value"
+        change = (
+            f"{new}.{name} is read as {now[value]}" if value in now else f"{new}.{name} has another value"
+        )
         kept = _listed(f"{name} = {value}" for value, name in moved.items())
         remedy = f"give the members their stored values, and new ones other values: {kept}"
         yield difference(Effect.MISREADS, moved, change, remedy)
     for value, name in replaced.items():
         remedy = f"give {now[value]} another value"
         if name and now[value] not in was.values():
-            remedy = f'add plugin.migrate({new}, renamed={{"{name}": "{now[value]}"}}), or if it is unrelated, {remedy}'
-        yield difference(Effect.MISREADS, {value: name}, f"{new}.{name or value} is read as {now[value]}", remedy)
+            line = f'plugin.migrate({new}, renamed={{"{name}": "{now[value]}"}})'
+            remedy = f"add {line}, or if it is unrelated, {remedy}"
+        yield difference(
+            Effect.MISREADS, {value: name}, f"{new}.{name or value} is read as {now[value]}", remedy
+        )
     for value, name in removed.items():
         yield difference(Effect.UNLISTED, {value: name}, *_describe_removal(old, new, place, value))
     if migrated:

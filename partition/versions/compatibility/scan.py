@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from connserver.world.entity import SERVER_FIELDS
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
@@ -14,6 +13,7 @@ from connserver.cluster.messages import Image
 from connserver.plugin.impacts import Impact, totals
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
+from connserver.world.entity import SERVER_FIELDS
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import USER
 from partition.versions.compatibility.comparison import compare
@@ -87,7 +87,11 @@ class Scan:
 
     def _changing(self, old: Declarations) -> Declarations:
         def select(section: dict[str, Declared]) -> dict[str, Declared]:
-            return {name: each for name, each in section.items() if self._plugin in ("", each.plugin) or not each.is_running}
+            return {
+                name: each
+                for name, each in section.items()
+                if self._plugin in ("", each.plugin) or not each.is_running
+            }
 
         sent = {name: each for name, each in select(old.sent).items() if each.plugin in self._table.plugins}
         return Declarations(select(old.kinds), select(old.handlers), sent, select(old.received))
@@ -113,14 +117,16 @@ class Scan:
         old, new = self._old, self._new
         added = [name for name in new.kinds if name not in old.kinds or not old.kinds[name].is_running]
         for name, declared in self._removed_kinds().items():
-            for successor in added:
-                if (name, successor) == (old.user_kind, new.user_kind) or _resemble(declared, new.kinds[successor]):
-                    yield name, (
-                        f"The kind {name} is removed while {successor} is new, so the game loses {{}}. If you "
-                        f'renamed it, add plugin.migrate(kinds={{"{name}": "{successor}"}}); rooms and parts '
-                        "must keep their names."
-                    )
-                    break
+            successors = [each for each in added if _resemble(declared, new.kinds[each])]
+            if name == old.user_kind and new.user_kind in added:
+                successors = [new.user_kind]
+            for successor in successors[:1]:
+                text = (
+                    f"The kind {name} is removed while {successor} is new, so the game loses {{}}. If you "
+                    f'renamed it, add plugin.migrate(kinds={{"{name}": "{successor}"}}); rooms and parts '
+                    "must keep their names."
+                )
+                yield name, text
 
     def _scope(self) -> Scope:
         kinds: dict[str, list[int] | None] = dict.fromkeys(self._replaced)
@@ -165,7 +171,9 @@ class Scan:
         for name, declared in self._removed_kinds().items():
             if objects := self._count(name):
                 first = self._table.renamed_kinds.stored(name)
-                invisible.append(InvisibleField(name, "", objects, declared.schema, "" if first == name else first))
+                invisible.append(
+                    InvisibleField(name, "", objects, declared.schema, "" if first == name else first)
+                )
         return replace(
             self.findings(),
             dropped=[impact for scan in self._kinds.values() for impact in scan.dropped_fields()],
@@ -194,12 +202,18 @@ class Scan:
                 retired = dict.fromkeys(scan.invisible if scan else (), ANY)
             remembered.kinds[name] = _retiring(each, retired, self._comparison.kinds.get(name, ()))
         for name, each in remembered.handlers.items():
-            remembered.handlers[name] = _retiring(each, each.retired or {}, self._comparison.handlers.get(name, ()))
+            remembered.handlers[name] = _retiring(
+                each, each.retired or {}, self._comparison.handlers.get(name, ())
+            )
         return remembered
 
 
-def _retiring(declared: Declared, retired: dict[str, Shape] | None, differences: Iterable[Difference]) -> Declared:
-    removed = {dotted((*each.place.new, each.place.member)): each.removed for each in differences if each.removed}
+def _retiring(
+    declared: Declared, retired: dict[str, Shape] | None, differences: Iterable[Difference]
+) -> Declared:
+    removed = {
+        dotted((*each.place.new, each.place.member)): each.removed for each in differences if each.removed
+    }
     return replace(declared, retired=None if retired is None else retired | removed)
 
 

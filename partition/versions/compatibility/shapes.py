@@ -30,7 +30,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     * `form`: a primitive's name, "choice", "flags", "list", "set", "tuple", "map", "record" or "union".
     * `name`: that of its class, if it has one.
     * `items`: the item, the positions, the key and the value, or the options. A choice has its primitives.
-    * `labels`: the names of a tuple's positions, the kinds of a reference, or an enum's aliases as ALIAS=NAME.
+    * `labels`: a tuple's field names, a reference's kinds, or an enum's aliases as ALIAS=NAME.
     * `slots`: by stored name, including former ones.
     * `members`: the names of a choice's or flags' values, by `repr`. `former` has those of former values and
       names, with "" for dropped ones.

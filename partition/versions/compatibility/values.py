@@ -5,26 +5,20 @@ Invariant: every value that exists at the switch has been read, by `all` or else
 
 from __future__ import annotations
 
-import msgspec
-from connserver.protocol.ids import named_id
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from msgspec.structs import replace
-
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import Impact
-from connserver.protocol.ids import parse_oid
 from connserver.protocol.packing import reusable_packer
 from connserver.storage.outbox_state import OUTBOX_MESSAGE
 from partition.callbacks.effects import Background
 from partition.kernel.calls import Continuation
 from partition.objects.conversion import image_in_schema
-from partition.objects.kinds import NAME, TRANSIENT, TRANSIENT_PART, USER
+from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
 from partition.versions.compatibility.resets import LiveValues
@@ -62,7 +56,9 @@ class GroupValues:
         for image in images:
             if image.data is None:
                 self._written.discard(image.oid)
-            elif image.kind in scope.kinds or (scope.with_transients and image.kind in (TRANSIENT, TRANSIENT_PART)):
+            elif image.kind in scope.kinds or (
+                scope.with_transients and image.kind in (TRANSIENT, TRANSIENT_PART)
+            ):
                 self._written.add(image.oid)
             if image.kind == OUTBOX_MESSAGE and 0 < len(image.data or b"") <= MAX_RECENT_MESSAGE_BYTES:
                 self._messages.append(image)
@@ -97,9 +93,16 @@ class GroupValues:
         return chain(self.written(), self._continuations())
 
     @property
+    def has_written(self) -> bool:
+        """Whether `written` has more items."""
+        return bool(self._written)
+
+    @property
     def awaits_write_back(self) -> bool:
         """Whether an object in the scope is lent, so that another group may have a new value for it."""
-        return any((image := self.store.image(oid)) and image.kind in self._scope.kinds for oid in self.store.lent)
+        return any(
+            (image := self.store.image(oid)) and image.kind in self._scope.kinds for oid in self.store.lent
+        )
 
     def _delivered_messages(self) -> Iterator[Item]:
         for _ in range(len(self._messages) if OUTBOX_MESSAGE in self._scope.kinds else 0):
@@ -113,30 +116,11 @@ class GroupValues:
 
     def _item(self, image: Image) -> Item:
         self.store.pack_excess()
-        transients = self.store.changed_transients(image) if image.kind in self._scope.with_transients else None
+        transients = (
+            self.store.changed_transients(image) if image.kind in self._scope.with_transients else None
+        )
         if transients is not None:
             with suppress(PluginLoadError):  # the running version cannot read it either
                 current = image_in_schema(transients.kind, image) if transients.kind else image
                 return Item(image, LiveValues(current, transients.schema, _pack(transients.values)))
         return Item(image)
-
-    def with_names(self, impact: Impact) -> Impact:
-        """Name the objects of one of a scan's impacts, and begin its example with the first."""
-        names = tuple(dict.fromkeys(map(self._name, impact.affected)))
-        return replace(impact, affected=names, example=f"{names[0]}{impact.example}") if names else impact
-
-    def _name(self, oid: str) -> str:
-        self.store.pack_excess()
-        if (image := self.store.image(parse_oid(oid))) is None:
-            return f"object {oid}"
-        with suppress(msgspec.DecodeError, UnicodeDecodeError):
-            if name := _decode_name(image.data or b"").name:
-                return f"{USER if image.oid == named_id(USER, name) else image.kind} {name}"
-        return f"{image.kind} {oid}"
-
-
-class _Named(msgspec.Struct):
-    name: str = msgspec.field(default="", name=NAME)
-
-
-_decode_name = msgspec.msgpack.Decoder(_Named).decode

@@ -57,7 +57,7 @@ class MapChanges:
             for kind in self._kinds_at_risk(stored, new):
                 counts = Counter(self._without_point(stored, kind))
                 text = f"Removing or moving spawn points of {self._label(stored)} deletes {{}}"
-                is_partial = self._census.is_partial or (new.spawn_points is None and bool(counts[True]))
+                is_partial = new.spawn_points is None and bool(counts[True])
                 yield Impact(f"{text}.", f"{kind} object", counts[False])
                 yield Impact(
                     f"{text} and the data stored there.", f"{kind} object", counts[True], True, is_partial
@@ -117,7 +117,7 @@ class MapChanges:
         counts.update(split_place(chunk["place"])[0] for chunk in read(chunk_kind(self._name)))
         for stored in removed or counts.keys() - {"", *self._new.maps}:
             text = self._describe_orphans(stored)
-            yield Impact(text, "object", counts[stored], is_partial=self._census.is_partial)
+            yield Impact(text, "object", counts[stored])
 
     def _describe_orphans(self, stored: str) -> str:
         hides = "hides {} (entities and chunks of tiles)"
@@ -157,7 +157,7 @@ class MapChanges:
             for (layer, tile), count in counts.items():
                 if change := _describe_tile(layer, tile, old, new):
                     text = f"On {self._label(stored)}, {change}."
-                    yield Impact(text, "stored tile", count, is_partial=self._census.is_partial)
+                    yield Impact(text, "stored tile", count)
 
 
 def _map_of(zone: str) -> str:

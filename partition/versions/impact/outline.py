@@ -1,4 +1,4 @@
-"""`Outline`: what stored data depends on in a version of the plugins, as plain values."""
+"""`Outline`: the retentions and maps of a version of the plugins, as plain values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ from partition.callbacks.spawn_points import check_generated, chunk_of_point, ge
 from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
 from partition.features.worlds.layout import place_of
 from partition.objects.stored_form import readable
-from partition.versions.impact.arguments import signatures_of, type_checksum
 
 GENERATING_S: Final = 0.5
 """How long a check generates chunks, to see whether they still have their spawn points."""
@@ -58,25 +57,12 @@ class WorldOutline(Struct, frozen=True):
     kinds: list[str]
 
 
-class ParameterOutline(Struct, frozen=True, array_like=True):
-    """A parameter of a handler."""
-
-    is_required: bool
-    type_checksum: int
-
-
 class Outline(Struct, frozen=True):
-    """`handlers` has the parameters of all that stored work can name.
+    """`regenerated` has the spawn points of generated chunks that have lost one, by `chunk_name`."""
 
-    `regenerated` has the spawn points of generated chunks that have lost one, by `chunk_name`.
-    """
-
-    plugins: list[str] = []
     retentions: list[Retention] = []
-    handlers: dict[str, dict[str, ParameterOutline]] = {}
     worlds: dict[str, WorldOutline] = {}
     regenerated: dict[str, frozenset[str]] = {}
-    with_renames: frozenset[str] = frozenset()
 
     @property
     def kept_s(self) -> dict[str, float]:
@@ -86,12 +72,6 @@ class Outline(Struct, frozen=True):
 
 def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
     """Describe these plugins. With `samples`, it runs their map generators."""
-    handlers = {
-        name: {
-            each.name: ParameterOutline(each.required, type_checksum(each)) for each in signature.parameters
-        }
-        for name, signature in signatures_of(table).items()
-    }
     worlds = {
         name: WorldOutline(
             {stored: _outline_map(world, stored) for stored in world.declared.maps},
@@ -99,14 +79,7 @@ def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
         )
         for name, world in table.worlds.items()
     }
-    return Outline(
-        list(table.plugins),
-        retentions_of(table),
-        handlers,
-        worlds,
-        _regenerate(table, samples),
-        frozenset(table.with_renames),
-    )
+    return Outline(retentions_of(table), worlds, _regenerate(table, samples))
 
 
 def _outline_map(world: WorldKind, stored: str) -> MapOutline:

@@ -94,18 +94,20 @@ def _update(game: GameDirectory, new: Commands, unit: ServiceUnit) -> None:
 
 
 def _roll_back(game: GameDirectory, old: Commands, new: Commands, account: str) -> None:
-    """Restore the previous version, even if that harms what the new one has written in its short time."""
+    """Restore the previous version, unless that does harm which the deployment did not allow."""
     game.restore()
     if new != old and _is_running(new):
         # The new plugins may not load without the new libraries, so they must go first.
         with suppress(ClusterError):
             converge_settings(new)
-            converge_game(new, allow_harm=True)
+            converge_game(new, allow_harm=game.manifest.allow_harm)
     _upgrade(old, is_needed=new != old)
     _ensure_service(old, account)
     converge_settings(old)
     # Releases up to 0.6.0 lack the flag.
-    converge_game(old, allow_harm=ALLOW_HARM in old.output("plugin", "reload", "--help"))
+    converge_game(
+        old, allow_harm=game.manifest.allow_harm and ALLOW_HARM in old.output("plugin", "reload", "--help")
+    )
 
 
 def _is_running(commands: Commands) -> bool:

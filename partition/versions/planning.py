@@ -1,0 +1,132 @@
+"""A plugin change as an operator requests it, and as a worker has planned and checked it."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from connserver.cluster.admin_api.plugins import (
+    ChangePlugin,
+    CheckPluginChange,
+    ImpactRow,
+    InvisibleFieldRow,
+    PluginPlan,
+    ResetFieldRow,
+)
+from connserver.protocol.records import convert
+from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.stored_data import StoredData
+from partition.objects.image_tables import ImageSnapshot
+from partition.versions.compatibility.declarations import Declarations
+from partition.versions.compatibility.scan import Verdict
+from partition.versions.dry_load import Loaded
+from partition.versions.impact.assess import assess
+from partition.versions.plugin_set import (
+    PluginSet,
+)
+
+
+class PluginChange(Struct, frozen=True):
+    """An operator's command to change the plugins of a group.
+
+    `code` is the package of a new version, which was read from `folder`. `revision` is that of the plugin set
+    against which the command was checked, or None if it was not checked.
+    """
+
+    action: str
+    name: str
+    code: bytes
+    folder: str
+    timeout_ms: int | None
+    revision: int | None
+
+    @classmethod
+    def of(cls, request: CheckPluginChange | ChangePlugin) -> PluginChange:
+        """Return the change that a request asks for. Raises ValueError if it does not fit its action."""
+        if not request.name and request.action != "attach":
+            raise ValueError("`name` must be the name of a plugin")
+        if request.action != "announce" and bool(request.code) != (request.action in ("attach", "reload")):
+            raise ValueError("`code` is required for attach and reload, and not allowed for other actions")
+        return cls(
+            request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
+        )
+
+
+class PlanInput(Struct, frozen=True):
+    """A group's plugin set with its code, and its data. A backup leaves the `snapshot` empty."""
+
+    plugin_set: PluginSet
+    code: dict[str, bytes]
+    stored: StoredData
+    snapshot: ImageSnapshot
+
+
+class PlannedChange(Struct, frozen=True):
+    """A change: the plugin sets before and after it, the code it needs, and what its check has found.
+
+    `old` is what the new plugins were compared with. `shorter_kept_s` lists each room kind whose empty rooms
+    are deleted sooner, with the old and the new time.
+    """
+
+    before: PluginSet
+    plugin_set: PluginSet
+    code: dict[str, bytes]
+    name: str
+    old: Declarations = Declarations()
+    tests_values: bool = False
+    verdict: Verdict = Verdict()
+    shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
+
+    def describe(self) -> PluginPlan:
+        """The result of the operator's command."""
+        before, after, verdict = self.before.find(self.name), self.plugin_set.find(self.name), self.verdict
+        return PluginPlan(
+            name=self.name,
+            revision=self.before.revision,
+            was=before.chosen.version if before else "",
+            now=after.chosen.version if after else "",
+            digest=after.chosen.digest if after else "",
+            invisible=[convert(field.row(), InvisibleFieldRow) for field in verdict.invisible],
+            impacts=[ImpactRow(**asdict(impact)) for impact in (*verdict.impacts, *verdict.dropped)],
+            shorter_kept_s=list(self.shorter_kept_s),
+            warnings=verdict.warnings,
+            resets=[ResetFieldRow(**asdict(reset)) for reset in verdict.resets],
+            tests_values=self.tests_values,
+            client_breaks=verdict.client_breaks,
+            canary_impacts=[ImpactRow(**asdict(impact)) for impact in verdict.canary_impacts],
+            needs_announcement=verdict.has_new_migrations,
+        )
+
+    def checked(
+        self, loaded: Loaded, verdict: Verdict, running: PluginTable, group: PlanInput
+    ) -> PlannedChange:
+        """Add the results of the dry run, and count what else the change affects. Blocks."""
+        kept_s = {kind: room.declared.kept_s for kind, room in running.rooms.items()}
+        shorter = [
+            (kind, kept_s[kind], new)
+            for kind, new in loaded.outline.kept_s.items()
+            if new < kept_s.get(kind, 0)
+        ]
+        # A version may have been rolled back because importing it crashes workers.
+        after = replace(self.plugin_set.keeping_newer(loaded.needs_newer), declarations=verdict.declarations)
+        verdict = replace(
+            verdict,
+            impacts=verdict.impacts + assess(running, loaded.outline, group.stored.fixed, group.snapshot),
+            warnings=verdict.warnings + _still_imported(after),
+        )
+        return replace(
+            self,
+            plugin_set=after,
+            tests_values=bool(loaded.scope.kinds),
+            verdict=verdict,
+            shorter_kept_s=tuple(shorter),
+        )
+
+
+def _still_imported(plugin_set: PluginSet) -> list[str]:
+    return [
+        f"plugin {plugin.name}: workers still import version {plugin.newer.version} for its migrations back; "
+        "to end that, reload a version that has those migrations or the newer schemas"
+        for plugin in plugin_set.plugins
+        if plugin.newer is not None
+    ]
