@@ -56,9 +56,9 @@ SAME_KEYS: tuple[tuple[str, ...], ...] = (
     ("room", "list"),
 )
 """Commands whose output must have the same keys."""
-MAY_DIFFER = ("connected", "incident", "reason", "seen", "x", "y")
-"""Values that can differ: client connections, message texts, transient fields, and the incident of parked
-work, which a new primary attempts again.
+MAY_DIFFER = ("connected", "incident", "reason", "seen", "timer_level", "x", "y")
+"""Values that can differ: client connections, message texts, transient fields, and what a new primary
+changes when it attempts parked work again and checks the parts' timers.
 """
 
 
