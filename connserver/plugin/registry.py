@@ -458,7 +458,7 @@ class Plugin:
 
         To rename kinds, or methods that pending timers, calls and jobs refer to, omit `kind` and `to`:
         `plugin.migrate(kinds={"crop": "plant"}, methods={"plant.grow": "plant.ripen", "pay": "pay_out"})`.
-        Keep that call in all later versions. See [Renames](plugins.md#renames).
+        Keep that call in all later versions. See [Renames](updates.md#renames).
         """
         source = caller()
         if kinds is not None or methods is not None:

@@ -36,10 +36,15 @@ class TypeMigration(Struct, frozen=True, eq=False):
     @property
     def name(self) -> str:
         """The name by which the target is recognized in other versions."""
-        return str(self.target.__name__ if isinstance(self.target, type) else self.target.__qualname__)
+        return self.target.__name__ if isinstance(self.target, type) else function_name(self.target)
 
     def __str__(self) -> str:
         return f"{self.name} {self.renamed} {[*self.dropped]} {[*self.converted]}"
+
+
+def function_name(function: object) -> str:
+    """Return a handler's name as its author writes it, such as `repay` or `Crop.grow`."""
+    return str(getattr(function, "__qualname__", "")).rpartition("<locals>.")[2]
 
 
 def declare_type_migration(

@@ -320,7 +320,7 @@ class World(Generic[S]):
         * `on`: the current names of the maps whose `tiles` were renumbered. By default all.
 
         Keep the call in all later versions, and add another below it for the next change. A rollback needs
-        nothing more. See [Renames](plugins.md#renames).
+        nothing more. See [Renames](updates.md#renames).
         """
         source = caller()
         self._plugin.has_renames = True

@@ -14,6 +14,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import NAME_CHARS
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.type_migrations import function_name
 from connserver.protocol.annotations import (
     Record,
     Type,
@@ -160,7 +161,7 @@ def _signature(
         names,
         borrows=borrows,
         result=result,
-        function=getattr(function, "__qualname__", label),
+        function=function_name(function) or label,
         returns=returned,
         decodes=result is not None or any(parameter.codec for parameter in parameters),
         wraps_maps=any(map(has_typed_keys, options_of(returned))),
