@@ -22,6 +22,7 @@ from partition.callbacks.policies import TIMER
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.outcomes import Outcomes
+from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
 from partition.kernel.timers import Timer, Timers
 from partition.kernel.turn import TurnBuilder
@@ -40,8 +41,8 @@ class TimerRuns:
     def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
         self.timers = timers
         self.dispatcher = outcomes.dispatcher
-        self.refuse_timer: Callable[[int], bool] = lambda oid: False
-        """Returns whether an object gets no new timers. Setting one then only cancels its predecessor."""
+        self.was_set: Signal[[int, str]] = Signal()
+        """A handler has set or cancelled the timer with this object and name."""
         self._outcomes = outcomes
         self._running: Timer | None = None
         self._router = router
@@ -50,9 +51,9 @@ class TimerRuns:
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
-            if not effect.cancel and self.refuse_timer(effect.oid):
-                effect = replace(effect, cancel=True)
             self.timers.apply(effect)
+            for listener in self.was_set.listeners:
+                listener(effect.oid, effect.name)
 
     def next_due(self) -> float:
         """When the first timer may be due; infinity if there is none."""

@@ -366,10 +366,13 @@ class Members:
         kind = self.seats.kind_of(room)
         return not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s))
 
-    def refuse_timer(self, oid: int) -> bool:
-        """Return whether this is the object of a room that gets no new timers; see `overdue_work`."""
+    def cancel_late_timer(self, oid: int, name: str) -> None:
+        """Cancel a timer that has just been set, if its room should have ended; see `overdue_work`."""
         room = self._rooms.with_transactions(oid)
-        return room is not None and self.is_over(room) and self.overdue.close_if_failed(room)
+        if room is None or not self.is_over(room):
+            return
+        if (timer := self._outcomes.timers.find(oid, name)) and self.overdue.close_if_failed(room):
+            self._outcomes.timers.remove(timer)
 
     def close_now(self, room: Room) -> None:
         """Remove all members and delete the room. A large room is emptied over several ticks."""

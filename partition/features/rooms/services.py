@@ -26,7 +26,7 @@ class RoomServices:
     ) -> None:
         rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
         self.members = Members(rooms, outcomes, router, core.calls, inputs, turn, idle_s, secret)
-        core.timer_runs.refuse_timer = self.members.refuse_timer
+        core.timer_runs.was_set.connect(self.members.cancel_late_timer)
         self.search = RoomSearch(core.objects, core.dispatcher, router)
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
         self.joins = Joins(rooms, self.members, outcomes, router, shared)
