@@ -532,7 +532,8 @@ class Plugin:
 
         The signature is `def open_hours(ctx: Context, user: str)`. The handler runs at every login, in the
         user's partition, where the user object may not exist yet. If it raises `Refused(code, reason)`, the
-        client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set.
+        client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set. Returning
+        False also refuses the login, and returning a `Reply` is an error.
 
         Existing sessions are not affected; end them with `ctx.kick`.
         """

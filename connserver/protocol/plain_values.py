@@ -92,6 +92,7 @@ _SCALARS: Final[dict[type, Scalar]] = {
     ),
     UUID: Scalar("text", "a UUID", UUID, str),
 }
+SCALARS_BY_NAME: Final = {cls.__name__: scalar for cls, scalar in _SCALARS.items()}
 
 
 def scalar_of(cls: Any) -> Scalar | None:

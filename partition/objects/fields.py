@@ -546,6 +546,7 @@ def _record_schema(name: str, members: dict[str, FieldType], required: set[str])
 def _union(options: list[FieldType]) -> FieldType:
     name = " or ".join(option.name for option in options)
     values = [option for option in options if option is not _PRIMITIVES["null"]]
+    lists_last = sorted(options, key=lambda option: option.is_list)  # a list would convert "" or {} to []
 
     def check(value: Any) -> None:
         for option in options:
@@ -559,7 +560,7 @@ def _union(options: list[FieldType]) -> FieldType:
 
     def convert(value: Any) -> Any:
         # Strings and references are both stored as strings: take the first option that fits.
-        for option in options:
+        for option in options if type(value) is list else lists_last:
             try:
                 converted = option.from_stored(value)
                 option.check(converted)
@@ -571,7 +572,7 @@ def _union(options: list[FieldType]) -> FieldType:
     def adapt(value: Any, reading: Reading) -> Any:
         """Read the value as the option that leaves the fewest members invisible."""
         fitting: list[tuple[Any, Reading]] = []
-        for option in options:
+        for option in options if type(value) is list else lists_last:
             trial = reading.trial()
             try:
                 adapted = option.adapted(value, trial)

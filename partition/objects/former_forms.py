@@ -70,6 +70,14 @@ class FormerForms:
                 if applies and (back or not step.convert):
                     yield Step(step.new, step.old, back)
 
+    def conversion(self, target: str, member: str) -> Convert | None:
+        """Return the latest function that converts a member in this version's direction."""
+        own = [each.converted[member][0] for each in self.own.get(target, ()) if member in each.converted]
+        lent = [
+            each.converted[member][1] for each, _ in self.lent.get(target, ()) if member in each.converted
+        ]
+        return lent[-1] if len(lent) > len(own) else own[-1] if own else None
+
     def restored(self, record: Record) -> dict[str, Any]:
         """Return the values of the members that a newer version has dropped."""
         values = {}

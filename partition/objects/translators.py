@@ -119,7 +119,7 @@ class Translators:
         def translate(value: Any) -> Any:
             if type(value) is not dict:
                 return value
-            members = copied(restored) | value if restored else value.copy()
+            members = value.copy()
             for stored, (name, inner) in moves.items():
                 if stored in value and (name == stored or name not in members):
                     item = inner(value[stored]) if inner else value[stored]
@@ -127,6 +127,8 @@ class Translators:
                         del members[stored]
                     if name and item is not DROPPED:
                         members[name] = item
+            for name, fallback in restored.items():
+                members.setdefault(name, copied(fallback))
             return members
 
         return translate if moves or restored else None

@@ -7,6 +7,7 @@ pair of shapes that no rule here recognizes as equal or wider is therefore a dif
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from connserver.protocol.plain_values import plain_set
 from partition.versions.compatibility.declarations import GAME_CODE, Declarations, Declared
-from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
+from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect, Place
 from partition.versions.compatibility.scalars import compare_limits, compare_members, is_wider
 from partition.versions.compatibility.shapes import ANY, EACH, Keys, Option, Shape, Slot, dotted, values_at
 
@@ -116,7 +117,7 @@ class _Shapes:
             if old.labels and new.labels and set(old.labels).isdisjoint(new.labels):
                 yield replace(_retyped(old, new, place), effect=Effect.MISREADS, affects=bool)
         elif not is_wider(old, new):
-            yield _retyped(old, new, place)
+            yield from self._rejected(old, new, place)
             yield from self._reshaped(old, new, place)
 
     def _reshaped(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
@@ -138,27 +139,45 @@ class _Shapes:
             yield from self.compare(untyped, new, place)
 
     def _options(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        """Compare each old option with its successor, and with other new ones that may take its values."""
         for option in old.options:
-            here = replace(place, old=(*place.old, Option(old, option))) if old is not option else place
+            path = place.old if old is option else (*place.old, Option(old, option))
             candidates = [each for each in new.options if each.classes & option.classes]
             if not candidates:
-                yield _retyped(old, new, here)
+                yield from self._rejected(old, new, replace(place, old=path))
                 continue
             successor = max(candidates, key=lambda each: _likeness(option, each))
-            rivals = [
-                each for each in candidates if each is not successor and not _are_distinct(option, each)
-            ]
-            if new is not successor:
-                here = replace(here, new=(*here.new, Option(new, successor)))
-            yield from self.compare(option, successor, here)
-            if rivals and old != new and option.form != "any":
-                yield _reassigned(option, successor, new, replace(here, new=place.new))
+            for each in candidates:
+                step = () if new is each else (Option(new, each),)
+                here = replace(place, old=path + step, new=place.new + step)
+                if each is successor:
+                    yield from self.compare(option, each, replace(here, old=path))
+                elif old == new or _are_distinct(option, each):
+                    continue
+                elif not (each.is_plain and not successor.is_plain):  # options with classes come first
+                    yield from (found for found in self.compare(option, each, here) if found.effect in SILENT)
+                is_other_class = option.name and each.name and option.name != each.name
+                if is_other_class and (
+                    each is not successor or any(each.name == was.name for was in old.options)
+                ):
+                    change = f"{option} in {place} is read as {each}"
+                    remedy = 'keep both options, and make them differ by a field such as kind: Literal["axe"]'
+                    yield Difference(Effect.MISREADS, here, change, remedy)
+
+    def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        yield (retyped := _retyped(old, new, place))
+        if self._is_kind and list in new.classes:  # a field may take a map's keys or a string for its items
+            yield replace(
+                retyped,
+                effect=Effect.MISREADS,
+                affects=lambda value: type(value) in {dict, str, bytes} - new.classes,
+            )
 
     def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         retyped = _retyped(old, new, place)
-        if new.form == "set" != old.form:
-            change = f"{retyped.change}, which loses duplicates"
-            yield replace(retyped, effect=Effect.MISREADS, change=change, affects=_has_duplicates)
+        if new.form == "set" and (old.form != "set" or old.items[0].slots.keys() - new.items[0].slots):
+            change, affects = f"{place} loses duplicates as a {new}", partial(_has_duplicates, new.items[0])
+            yield replace(retyped, effect=Effect.MISREADS, change=change, affects=affects)
         if new.form == "tuple" and (old.form, len(old.items)) != ("tuple", len(new.items)):
             yield replace(retyped, change=f"{place} now needs {len(new.items)} items")
         moves = [(at, new.labels.index(label)) for at, label in enumerate(old.labels) if label in new.labels]
@@ -209,6 +228,7 @@ class _Shapes:
     def _kept(self, old: Slot, new: Slot, place: Place) -> Iterator[Difference]:
         stored = place.member
         is_new = (old.name, old.conversions) != (new.name, new.conversions)
+        is_new |= bool(new.conversions) and stored == new.name and str(old.shape) != str(new.shape)
         if is_new and new.is_one_way and (new.name or old.is_required):
             option = (
                 f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}'
@@ -226,7 +246,7 @@ class _Shapes:
         inner = replace(
             _into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts
         )
-        if is_new and stored == new.name:
+        if is_new and stored == new.name and old.shape.classes & new.shape.classes - {type(None)}:
             change = f"{place} is not converted where an old value has the new type too"
             remedy = "rename it in the same call of plugin.migrate"
             yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles)
@@ -274,8 +294,12 @@ def _holds(name: str, default: str) -> Callable[[Any], bool]:
     return lambda record: isinstance(record, dict) and name in record and repr(record[name]) != default
 
 
-def _has_duplicates(items: Any) -> bool:
-    return isinstance(items, list) and len(plain_set(items)) < len(items)
+def _has_duplicates(item: Shape, items: Any) -> bool:
+    visible = [
+        [each.get(name) for name in item.slots] if isinstance(each, dict) else each
+        for each in values_at(items, (EACH,))
+    ]
+    return len(plain_set(visible)) < len(visible)
 
 
 def _likeness(old: Shape, new: Shape) -> tuple[int, ...]:
@@ -305,7 +329,7 @@ def _retyped(old: Shape, new: Shape, place: Place) -> Difference:
         place,
         f"{place} changes from {old} to {new}",
         place.migration(f'converted={{"{place.member}": ({functions})}}'),
-        lambda value: not new.resembles(value) or (bool(new.name) and not new.slots and not new.members),
+        lambda value: not new.resembles(value),
     )
 
 
@@ -327,14 +351,4 @@ def _forgotten(slot: Slot, place: Place) -> Difference:
         place.migration(f'renamed={{"{place.member}": "{slot.name}"}}')
         + ", and keep that in all later versions",
         _holds(place.member, ""),
-    )
-
-
-def _reassigned(option: Shape, successor: Shape, union: Shape, place: Place) -> Difference:
-    return Difference(
-        Effect.MISREADS,
-        place,
-        f"a {option} in {place} is read as another option of {union}",
-        'make the options differ, for example by a field such as kind: Literal["sword"]',
-        lambda value: (read := union.option_of(value)) is not None and read.name != successor.name,
     )

@@ -29,6 +29,7 @@ from connserver.protocol.annotations import (
     TupleOf,
     Type,
     Unknown,
+    has_classes,
     read_annotation,
 )
 from connserver.protocol.introspection import is_built_in
@@ -195,7 +196,7 @@ class _Describer:
         if isinstance(type_, Unknown):  # only a return type can be
             is_deferred = typing.get_origin(type_.annotation) in (Reply, Result)
             return self._promised(type_.annotation) if is_deferred else ANY
-        return replace(self._unlimited(type_), limits=self._limits(type_))
+        return replace(self._unlimited(type_), limits=self._limits(type_), is_plain=not has_classes(type_))
 
     def _promised(self, reply: Any) -> Shape:
         try:

@@ -96,10 +96,9 @@ def silent_changes(
 def _is_ambiguous(difference: Difference, after: Any, forms: FormerForms) -> bool:
     """Whether a value has both the old and the new type, and the conversion would change it."""
     place = difference.place
-    conversions = [each.converted.get(place.member) for each in forms.own.get(place.owner, ())]
-    for convert, _ in [*filter(None, conversions)][-1:]:
-        for value in filter(difference.affects, values_at(after, place.new)):
-            with suppress(Exception):  # it is not written for values that need no conversion
-                if value is not None and to_plain(convert(copied(value))) != value:
-                    return True
+    convert = forms.conversion(place.owner, place.member)
+    for value in filter(difference.affects, values_at(after, place.new)):
+        with suppress(Exception):  # it is not written for values that need no conversion
+            if convert and value is not None and to_plain(convert(copied(value))) != value:
+                return True
     return False

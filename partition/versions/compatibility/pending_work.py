@@ -152,7 +152,7 @@ class WorkScan:
     def _problems_of_result(self, name: str, parked: dict[str, Any] | None) -> Iterator[str]:
         """Only a parked `then` has its result. Any other may yet get any value of the old type."""
         signature = self._handlers[name].signature
-        possible: tuple[Effect, ...] = HARMFUL
+        possible: tuple[Effect, ...] = (*HARMFUL, Effect.CONVERTS)
         if parked is not None and signature.result is not None:
             try:
                 if not parked.get("error"):

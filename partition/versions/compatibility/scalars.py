@@ -43,9 +43,12 @@ def compare_members(old: Shape, new: Shape, place: Place) -> Iterator[Difference
     """Yield the values of an enum that are gone, or stand for another member."""
     was, now, current_names = old.former | old.members, new.former | new.members, set(new.members.values())
     moved, replaced, removed, migrated = (dict[str, str]() for _ in range(4))
+    spellings = {repr(name.lower()) for name in current_names}
     for value, name in was.items():
         renamed = new.former.get(repr(name), name)
         if value not in now:
+            if value not in old.members and value.lower() in spellings:
+                continue  # a former name that has returned, and was never a stored value
             (moved if name and name in current_names and value in old.members else removed)[value] = name
         elif value not in new.members:
             if now[value] != name or value in old.members:
@@ -80,7 +83,9 @@ def compare_members(old: Shape, new: Shape, place: Place) -> Iterator[Difference
             Effect.MISREADS, {value: name}, f"{new}.{name or value} is read as {now[value]}", remedy
         )
     for value, name in removed.items():
-        yield difference(Effect.UNLISTED, {value: name}, *_describe_removal(old, new, place, value))
+        # Flags may read a removed number as a combination.
+        effect = Effect.MISREADS if new.form == "flags" != old.form else Effect.UNLISTED
+        yield difference(effect, {value: name}, *_describe_removal(old, new, place, value))
     if migrated:
         yield difference(Effect.MIGRATES, {}, f"{new} is migrated")
 

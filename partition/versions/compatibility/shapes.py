@@ -8,6 +8,8 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
+from connserver.protocol.plain_values import SCALARS_BY_NAME
+
 
 class Slot(Struct, frozen=True, omit_defaults=True):
     """Where a record reads a stored member into: the member `name`, or nowhere if that is "".
@@ -35,6 +37,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     * `members`: the names of a choice's or flags' values, by `repr`. `former` has those of former values and
       names, with "" for dropped ones.
     * `limits`: its constraints, in words.
+    * `is_plain`: handlers see its plain values, and no classes.
     """
 
     form: str
@@ -45,6 +48,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     members: dict[str, str] = {}
     former: dict[str, str] = {}
     limits: tuple[str, ...] = ()
+    is_plain: bool = True
 
     def __str__(self) -> str:
         if self.name or self.form == "choice":
@@ -72,7 +76,7 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         return _CLASSES.get(self.form) or set[type]().union(*_CLASSES.values())
 
     def resembles(self, value: Any) -> bool:
-        """Whether a plain value has the structure of this shape. Limits and formats are not checked."""
+        """Whether a plain value has the structure of this shape. Limits are not checked."""
         if (str if isinstance(value, str) else type(value)) not in self.classes:
             return False
         match self.form:
@@ -80,23 +84,33 @@ class Shape(Struct, frozen=True, omit_defaults=True):
                 return any(option.resembles(value) for option in self.items)
             case "choice":
                 return repr(value) in self.members or repr(value) in self.former
+            case "flags":
+                return not value & ~sum(int(bit) for bit in self.members | self.former if bit.isdigit())
             case "tuple":
                 return len(value) == len(self.items) and all(map(Shape.resembles, self.items, value))
-            case "list" | "set" | "map":
-                return all(map(self.items[-1].resembles, value.values() if self.form == "map" else value))
+            case "list" | "set":
+                return all(map(self.items[0].resembles, value))
+            case "map":
+                key, item = self.items
+                return all(
+                    key.resembles(_parse_key(name, key)) and item.resembles(value[name]) for name in value
+                )
             case "record":
                 slots = {name: slot for name, slot in self.slots.items() if name in value}
                 required = {slot.name for slot in self.slots.values() if slot.is_required}
                 return required <= {slot.name for slot in slots.values()} and all(
                     slot.conversions or slot.shape.resembles(value[name]) for name, slot in slots.items()
                 )
-        return True
+        try:
+            return not self.name or SCALARS_BY_NAME[self.name].read(value) is not None
+        except ValueError:
+            return False
 
     def option_of(self, value: Any) -> Shape | None:
         """Return the option as which a value is read."""
         return min(
             (option for option in self.options if option.resembles(value)),
-            key=lambda each: (len(value.keys() - each.slots) if each.form == "record" else 0, not each.name),
+            key=lambda each: (len(value.keys() - each.slots) if each.form == "record" else 0, each.is_plain),
             default=None,
         )
 
