@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from operator import attrgetter
 from typing import Any
@@ -24,7 +25,6 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.plugin.results import Result
 from connserver.plugin.values import outgoing
 from connserver.protocol.annotations import (
-    NO_DEFAULT,
     MapOf,
     Member,
     Primitive,
@@ -90,9 +90,10 @@ class Parameter(Struct, frozen=True):
     @property
     def member(self) -> Member:
         """The parameter as a member of a record."""
-        return Member(
-            self.name, self.declared, default=NO_DEFAULT if self.required else to_plain(self.default)
-        )
+        if not self.required:
+            with suppress(ValueError):  # a default need not have a plain form
+                return Member(self.name, self.declared, default=to_plain(self.default))
+        return Member(self.name, self.declared, is_optional=not self.required)
 
     def describe(self) -> Message:
         """Name, type and default, for the built-in `methods`."""

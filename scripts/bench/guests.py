@@ -8,7 +8,8 @@ order of sign-ups. Prints a Markdown table, with ratios to the first tree:
 * The CPU time of a cold start until every replica is ready, and the memory (PSS) after it. Both count all
   processes of the cluster, including PostgreSQL.
 * The longest time that one of six players, who each make a call every 10 ms, waits for a reply: while nothing
-  else happens, during `plugin reload`, and after a SIGKILL of the primary's worker.
+  else happens, during `plugin reload`, during one whose migration is tested on every player, and after a
+  SIGKILL of the primary's worker.
 
 Nothing else should run meanwhile. Avoid 12:00 UTC, when the game gives every guest a gift.
 """
@@ -87,6 +88,14 @@ def reload(file: Path) -> None:
     side_by_side.cs_cluster(file, "plugin", "reload", GAME, "--yes")
 
 
+def migrate(file: Path) -> None:
+    source, began = file.parent / "plugin" / "players.py", time.monotonic()
+    migration = 'plugin.migrate(Player, to=2, dropped=["nick"])\n'
+    source.write_text(source.read_text().replace("user=True", "user=True, schema=2") + migration)
+    reload(file)
+    print(f"the reload with a migration took {time.monotonic() - began:.0f} s", file=sys.stderr)
+
+
 async def longest_waits(folder: Path, port: int, events: dict[str, Callable[[], None]]) -> dict[str, float]:
     """Return the longest wait for a reply, in milliseconds, during each event and shortly after it."""
     longest = dict.fromkeys(events, 0.0)
@@ -136,6 +145,7 @@ def measure(folder: Path, guests: int, port: int) -> dict[str, float]:
         events = {
             "Longest wait, undisturbed (ms)": lambda: None,
             "Longest wait in a reload (ms)": lambda: reload(file),
+            "Longest wait in a reload with a migration (ms)": lambda: migrate(file),
             "Pause in a failover (ms)": lambda: os.kill(primary, signal.SIGKILL),
         }
         waits = asyncio.run(longest_waits(folder, port, events))

@@ -90,8 +90,11 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
 
     @staticmethod
     def unpack(data: bytes) -> Declarations:
-        """Reverse `packed`."""
-        return msgspec.msgpack.decode(zlib.decompress(data), type=Declarations) if data else Declarations()
+        """Reverse `packed`. Without readable data, nothing is remembered."""
+        try:
+            return msgspec.msgpack.decode(zlib.decompress(data), type=Declarations)
+        except (zlib.error, msgspec.DecodeError):
+            return Declarations()
 
     def with_history(self, remembered: Declarations) -> Declarations:
         """Add what earlier versions have declared, because values outlive their declarations."""

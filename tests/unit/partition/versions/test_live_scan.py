@@ -1,0 +1,157 @@
+"""A primary's check of a change, with the real dry run: its progress, and the writes until the switch."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from connserver.cluster.admin_api.plugins import ALL_HARM, STILL_CHECKING
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import AdminReply, AdminRequest
+from connserver.config import load_cluster
+from connserver.errors import ClusterError
+from connserver.plugin.package import pack
+from connserver.testing import TestWorld
+from partition import polled_command
+from partition.plugin_commands import PluginCommands
+from partition.versions.version_manager import new_version_manager
+from tests.support.plugin_folders import plugin_folder
+
+pytestmark = pytest.mark.slow
+
+CHECK, PRELOAD, SWITCH = "replica.plugin.check", "replica.plugin.preload", "worker.plugin.set"
+GAME = """
+from enum import StrEnum
+Ore = StrEnum("Ore", "IRON GOLD")
+@plugin.kind("player", user=True)
+class Player(Object):
+    ore: Ore = Ore.IRON
+@plugin.method("mine.dig")
+def dig(ctx, me: Player, ore: Ore): me.ore = ore
+@plugin.internal
+def show(ctx, me: Player, ore: Ore): ...
+@plugin.method("mine.boast")
+def boast(ctx, me: Player, to: Ref): ctx.call(to, show, ore="gold")
+"""
+NARROWED = GAME.replace("IRON GOLD", "IRON")
+RENAMED = GAME.replace("IRON GOLD", "IRON COIN") + "plugin.migrate(Ore, renamed={'GOLD': 'COIN'})"
+
+
+class Worker:
+    """The primary of group 0, which has the player `ann`."""
+
+    def __init__(self, folder: Path, loop: asyncio.AbstractEventLoop) -> None:
+        self.folder, self.run, self.replies = folder, loop.run_until_complete, asyncio.Queue()
+        self.world = TestWorld([plugin_folder(folder / "mine", "mine", GAME)], partitions=2)
+        (folder / "cluster.toml").write_text('[[nodes]]\nname = "n1"\n[[plugins]]\npath = "mine"\n')
+        group = self.group = self.world._cluster.groups[0]
+        self.versions = self.restarted()
+        self.versions.store_plugin_set(group.store, group.system_objects)
+        self.name, self.ann = next(
+            (name, player) for name in "abcdefgh" if (player := self.world.login(name)).group == 0
+        )
+        primary = Mock(group=group, run_command=self._run_command)
+        self.commands = PluginCommands(
+            loop,
+            self.versions,
+            backup=lambda: group,
+            active=lambda: Mock(primary=primary, use=lambda new: group.use(new.table)),
+            reply=self.replies.put_nowait,
+            refused=Mock(),
+            changed=Mock(),
+            level=lambda: group.dispatcher.level,
+        )
+
+    def restarted(self):
+        versions = new_version_manager(load_cluster(self.folder / "cluster.toml"), self.folder / "n1", 0)
+        versions.load_from(self.group.store)
+        return versions
+
+    def _run_command(self, number, operate):
+        try:
+            self.replies.put_nowait(AdminReply(number, operate(), ""))
+        except ClusterError as error:
+            self.replies.put_nowait(AdminReply.failure(number, error))
+
+    def ask_once(self, command, code, action="reload", **more):
+        arguments = {"action": action, "name": "mine", "group": 0, **more}
+        if code:
+            arguments["code"] = pack(plugin_folder(self.folder / "next", "mine", code, version="2")).data
+        self.commands.execute(
+            AdminRequest(1, command, arguments | ({} if command == SWITCH else {"node": "n1"}))
+        )
+        return self.run(self.replies.get())
+
+    def ask(self, *request, **more):
+        while STILL_CHECKING in (reply := self.ask_once(*request, **more)).error:
+            pass
+        return reply
+
+
+@pytest.fixture
+def worker(tmp_path):
+    with asyncio.Runner() as runner:
+        yield Worker(tmp_path, runner.get_loop())
+
+
+@pytest.mark.parametrize("step", [PRELOAD, SWITCH])
+def test_a_value_that_is_written_after_the_check_stops_the_change(worker, step):
+    assert worker.ask(CHECK, NARROWED).result["impacts"] == []
+    worker.ann.call("mine.dig", ore="gold")
+    assert f"Example: user {worker.name}" in worker.ask(step, NARROWED).error
+    assert worker.group.plugins.plugins == {"mine": "1.0"}
+
+
+def test_an_urgent_change_lists_the_players_up_to_the_switch(worker):
+    worker.ask(CHECK, NARROWED)
+    worker.ann.call("mine.dig", ore="gold")
+    (harm,) = worker.ask(SWITCH, NARROWED, accepted=[ALL_HARM]).result["impacts"]
+    assert (harm["count"], list(harm["affected"])) == (1, [f"user {worker.name}"])
+
+
+def test_a_consent_covers_only_the_harm_that_was_shown_and_delivered_calls_count(worker):
+    worker.ann.call("mine.dig", ore="gold")
+    (shown,) = worker.ask(CHECK, NARROWED).result["impacts"]
+    worker.ann.call("mine.boast", to=worker.world.login("bob", apart_from=worker.ann))
+    error = worker.ask(SWITCH, NARROWED, accepted=[shown["text"]]).error
+    assert "mine.show cannot run 1 cross-group call" in error and "unreadable" not in error
+
+
+def test_an_announced_version_lends_its_migrations_even_after_a_restart(worker):
+    assert worker.ask(CHECK, RENAMED).result["needs_announcement"]
+    assert not worker.ask(SWITCH, RENAMED, "announce").error
+    table = worker.restarted().current.table
+    assert table.plugins == {"mine": "1.0"}
+    assert table.internals["mine.show"].signature.translated({"ore": "coin"}) == {"ore": "gold"}
+    assert not worker.ask(SWITCH, RENAMED, revision=1).error
+
+
+@pytest.mark.parametrize("back", [("", "rollback"), (GAME, "reload")])
+def test_going_back_reverses_a_migration(worker, back):
+    worker.ask(SWITCH, RENAMED)
+    worker.ann.call("mine.dig", ore="coin")
+    assert not worker.ask(SWITCH, *back).error
+    assert worker.world.fields(worker.ann)["ore"] == "gold"
+
+
+def test_type_migrations_wait_for_the_end_of_an_upgrade(worker):
+    worker.world._cluster.set_level(FeatureLevel.RETRIES)
+    assert "upgrade --finish" in worker.ask(CHECK, RENAMED).error
+
+
+def test_a_change_that_nobody_awaits_is_given_up(worker, monkeypatch):
+    monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr(polled_command, "ABANDONED_AFTER_S", 0)
+    assert f"{STILL_CHECKING}0 of " in worker.ask_once(SWITCH, NARROWED).error
+    worker.run(asyncio.wait(worker.commands._tasks))
+    assert worker.group.plugins.plugins == {"mine": "1.0"} and worker.replies.empty()
+
+
+def test_a_rollback_cancels_a_scan(worker, monkeypatch):
+    monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
+    worker.ask_once(CHECK, NARROWED)
+    assert "in progress" in worker.ask_once(CHECK, "", "rollback").error
+    assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
