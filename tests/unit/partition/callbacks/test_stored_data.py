@@ -11,8 +11,9 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.stored_data import examine, stored_data
 from partition.objects.store import Store
+from partition.versions.compatibility.objects import MAX_COUNTED_OBJECTS
+from tests.support.verdicts import verdict_of
 
 
 class Spot(TypedDict):
@@ -61,9 +62,9 @@ SHIP = {"name": "ann", "at": {"x": 1, "y": 2}}
 OLD = plugins(ships=list[Ship], age=int)
 
 
-def found(new: PluginTable, store: Store, old: PluginTable = OLD, most: int | None = None) -> Any:
+def found(new: PluginTable, store: Store, old: PluginTable = OLD) -> Any:
     """(field, objects, successor) of what becomes invisible."""
-    rows = examine(new, stored_data(store, old, most, 1 << 20, remembered={}, now=0))
+    rows = verdict_of(store, old, new).invisible
     return [(one.field, one.objects, one.successor) for one in rows]
 
 
@@ -77,14 +78,15 @@ def test_fields_and_members_are_named_by_their_paths() -> None:
     assert found(plugins(ships=list[Ship], age=(int, transient(0))), store) == []  # it keeps its value
 
 
-def test_what_samples_do_not_show_is_known_from_the_declarations() -> None:
+def test_what_a_large_kind_hides_is_known_from_the_declarations() -> None:
     store = store_of(3, ships=[])
     assert found(plugins(ships=list[LostShip]), store) == []  # no object has any of it
-    assert found(plugins(ships=list[LostShip]), store, most=1) == [
+    store = store_of(MAX_COUNTED_OBJECTS + 1, ships=[])
+    assert found(plugins(ships=list[LostShip]), store) == [
         ("age", None, ""),
         ("ships.*.at.y", None, ""),
     ]
-    assert found(plugins(ships=list[Ship], schema=2), store, most=1) == []  # a migration may use it
+    assert found(plugins(ships=list[Ship], schema=2), store) == []  # a migration may use it
 
 
 def test_what_was_invisible_before_is_not_named_again() -> None:

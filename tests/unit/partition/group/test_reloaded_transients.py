@@ -10,15 +10,16 @@ import msgpack
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, method, shared, transient
-from connserver.devtools.reloader import _reject_resets
+from connserver.admin.plugins.consent import Risks
+from connserver.devtools.reloader import _refuse_losses
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.limits import OBJECT_BYTES
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.assembly import assemble
-from partition.callbacks.stored_data import find_resets, stored_data
 from partition.objects.conversion import TransientValues
 from partition.objects.kinds import TRANSIENT
 from partition.testing import TestWorld
+from tests.support.verdicts import verdict_of
 
 Fields = dict[str, Any]
 
@@ -87,8 +88,8 @@ def add_spin(fields: Fields) -> Fields:
 def warnings_for(world: TestWorld, plugin: Plugin) -> list[str]:
     cluster, texts = world._cluster, []
     for group in cluster.groups:
-        stored = stored_data(group.store, cluster.plugins, 64, 1 << 20, remembered={}, now=0)
-        texts += [reset.text for reset in find_resets(assemble([plugin]), stored)]
+        verdict = verdict_of(group.store, cluster.plugins, assemble([plugin]))
+        texts += [each.text for each in (*verdict.resets, *verdict.impacts)]
     return texts
 
 
@@ -155,8 +156,9 @@ def test_a_migration_converts_fast_fields_once(when: str, count: int) -> None:
         world.restart(1)
     else:
         for group in world._cluster.groups if when == "unread" else ():
-            for oid, transients in list(group.store.sample_transients(None)):
-                group.store.restore_later(oid, TransientValues(transients.values, transients.schema))
+            for image in list(group.store.images("rink")):
+                transients = group.store.changed_transients(image)
+                group.store.restore_later(image.oid, TransientValues(transients.values, transients.schema))
         world.use([plugin])
     assert state(world)["pucks"] == pucks(count, spin=1)
     world.restart(1)
@@ -249,7 +251,7 @@ def test_a_reset_is_announced_once_with_its_remedies(before: str, after: str) ->
     (text,) = warnings_for(world, plugin)
     assert "values of pucks" in text and "'spin' is missing" in text
     assert "NotRequired" in text and '@plugin.migrate("rink", to=2)' in text
-    world.use([plugin])
+    world.use([plugin], delete_data=True)
     (incident,) = world.incidents.values()
     assert "'pucks' was reset" in incident
     assert warnings_for(world, plugin) == []
@@ -273,9 +275,10 @@ def test_a_removed_field_is_announced_unless_it_is_empty_or_dropped(storage: str
 
 def test_dev_accepts_only_the_loss_of_removed_fields() -> None:
     removed = ResetField("rink", "pucks", "pucks is gone", is_removed=True)
-    _reject_resets("hockey", [removed])
+    _refuse_losses("hockey", [], Risks(resets=[removed]))
+    resets = distinct([ResetField("rink", "pucks", "pucks was renamed"), removed])
     with pytest.raises(ClusterError, match="renamed"):
-        _reject_resets("hockey", distinct([ResetField("rink", "pucks", "pucks was renamed"), removed]))
+        _refuse_losses("hockey", [], Risks(resets=resets))
 
 
 @pytest.mark.slow
@@ -287,7 +290,7 @@ def test_a_field_that_is_too_large_to_be_stored_is_announced_with_the_limit() ->
 def test_a_migration_that_fails_on_live_values_is_refused() -> None:
     plugin = spinning(lambda fields: {"goals": sum(puck["y"] for puck in fields["pucks"].values())})
     with pytest.raises(PluginLoadError, match="KeyError: 'y'"):
-        warnings_for(match(), plugin)
+        match().use([plugin], delete_data=True)
 
 
 class OtherPuck(TypedDict):
@@ -313,7 +316,7 @@ def test_discarded_values_do_not_return_after_a_crash(loss: str, storage: str, c
         "misfit": rink(storage, entry=OtherPuck),
         "key": rink(storage, entry=BarePuck),
     }
-    world.use([versions[loss]])
+    world.use([versions[loss]], allow_harm=True)
     assert bool(world.incidents) == (loss == "misfit")
     world.incidents.clear()
     world.use([rink(storage, entry=OptionalPuck)])

@@ -1,5 +1,6 @@
 """A plugin change says what it does to stored data, and deletes none without consent."""
 
+import re
 import warnings
 from pathlib import Path
 
@@ -7,17 +8,15 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.errors import PluginLoadError, PluginWarning
-from connserver.plugin.impacts import deletions
+from connserver.plugin.impacts import Impact, deletions
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
-from partition.callbacks.stored_data import find_dropped, stored_data
 from partition.features.worlds.terrain.keeping import ChunkKeeper
 from partition.testing import TestWorld
-from partition.versions.impact.assess import assess
 from partition.versions.impact.census import Census
-from partition.versions.impact.outline import outline_of
 from tests.support.farms import FORGETFUL, Farms, go_home
 from tests.support.idle import fast_forward
+from tests.support.verdicts import verdict_of
 
 
 @pytest.fixture
@@ -25,12 +24,17 @@ def farms(tmp_path: Path) -> Farms:
     return Farms(tmp_path)
 
 
-def warned(world: TestWorld, *plugins: Path) -> str:
+def warned(world: TestWorld, *plugins: Path, allow_harm: bool = False) -> str:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         warnings.simplefilter("ignore", ResourceWarning)
-        world.use(plugins)
+        world.use(plugins, allow_harm=allow_harm)
     return "\n".join(str(warning.message) for warning in caught)
+
+
+def dropped_by(world: TestWorld, version: Path) -> list[Impact]:
+    group = world._cluster.groups[0]
+    return verdict_of(group.store, group.plugins, assemble([load_plugin(version)])).dropped
 
 
 def test_kept_instances_are_deleted_only_with_consent(farms: Farms) -> None:
@@ -86,6 +90,13 @@ def test_lower_guest_days_need_consent(farms: Farms) -> None:
         world.use([farms.version(added=accounts.format(6))])
 
 
+def busy_world(farms: Farms) -> TestWorld:
+    world = farms.settled()
+    world.login("dee").call("acres.order", ships=True)
+    world.login("eve").join("pub")
+    return world
+
+
 @pytest.mark.parametrize(
     ("edits", "expected"),
     [
@@ -93,10 +104,23 @@ def test_lower_guest_days_need_consent(farms: Farms) -> None:
             {"grow": "ripen"},
             'leaves 3 timers without a handler. If you renamed it, add plugin.migrate(methods={"crop.grow"',
         ),
-        ({"grow(self, ctx: Context": "grow(self, ctx: Context, by: int"}, "by, which is missing in 3 timers"),
+        (
+            {"grow(self, ctx: Context": "grow(self, ctx: Context, by: int"},
+            "by is now required, so acres.crop.grow cannot run 3 timers",
+        ),
         ({"def ship": "def sail"}, "acres.ship leaves 1 job "),
         ({"arrived": "landed"}, "acres.arrived leaves 1 pending call "),
         ({'"crop"': '"plant"'}, 'plugin.migrate(kinds={"crop"'),
+    ],
+)
+def test_harm_is_counted_and_stops_the_change(farms: Farms, edits: dict[str, str], expected: str) -> None:
+    with pytest.raises(PluginLoadError, match=re.escape(expected)):
+        busy_world(farms).use([farms.version(edits)])
+
+
+@pytest.mark.parametrize(
+    ("edits", "expected"),
+    [
         ({'"farm"': '"ranch"'}, "the map farm in world land hides 9 objects"),
         ({"11, 12": "15, 12"}, "the ID 11 becomes walkable in 3 stored tiles"),
         ({'"props"': '"things"'}, "the layer props hides 6 stored tiles"),
@@ -106,10 +130,7 @@ def test_lower_guest_days_need_consent(farms: Farms) -> None:
     ],
 )
 def test_orphans_are_counted(farms: Farms, edits: dict[str, str], expected: str) -> None:
-    world = farms.settled()
-    world.login("dee").call("acres.order", ships=True)
-    world.login("eve").join("pub")
-    assert expected in warned(world, farms.version(edits))
+    assert expected in warned(busy_world(farms), farms.version(edits))
 
 
 def test_losing_a_tile_migration_is_reported(farms: Farms) -> None:
@@ -199,20 +220,10 @@ def test_fields_that_a_migration_removes_are_listed(farms: Farms, migration: str
     version = farms.version(
         {'"market"': '"market", schema=2', "orders": "sales"}, f"plugin.migrate(Market, to=2{migration}"
     )
-    group = world._cluster.groups[0]
-    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-    dropped = [str(each) for each in find_dropped(assemble([load_plugin(version)]), stored)]
+    dropped = [str(each) for each in dropped_by(world, version)]
     assert (
         dropped == ["Migrating the kind market to schema 2 removes orders from up to 1 object."] * is_dropped
     )
-
-
-def test_deletion_that_cannot_be_counted_in_time_needs_consent(farms: Farms) -> None:
-    group = max(farms.settled()._cluster.groups, key=lambda group: group.store.count("crop"))
-    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-    outline = outline_of(assemble([load_plugin(farms.version(FORGETFUL))]))
-    (sentence,) = deletions(assess(group.plugins, outline, stored, lambda arguments: [], limit_s=0))
-    assert "an unknown number of instances" in sentence
 
 
 def test_ordinary_reload_reads_no_objects(farms: Farms, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -227,9 +238,7 @@ def test_a_function_that_forgets_a_declared_field_needs_consent(farms: Farms) ->
     version = farms.version(
         {'"market"': '"market", schema=2'}, "plugin.migrate(Market, to=2)(lambda fields: {})"
     )
-    group = world._cluster.groups[0]
-    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-    assert "removes orders" in "".join(deletions(find_dropped(assemble([load_plugin(version)]), stored)))
+    assert "removes orders" in "".join(deletions(dropped_by(world, version)))
 
 
 def test_renames_that_run_into_each_other_are_reported(farms: Farms) -> None:
@@ -260,7 +269,7 @@ def cup_game(kind: str, name: str = "pay", **renames: dict[str, str]) -> Plugin:
 def test_a_timer_waits_until_the_kind_of_its_object_is_declared_again() -> None:
     world = TestWorld([cup_game("cup")])
     world.login("ann").call("game.start")
-    warned(world, cup_game("trophy"))
+    warned(world, cup_game("trophy"), allow_harm=True)
     world.advance(20)
     assert len(world.parked) == 1
     world.use([cup_game("trophy", kinds={"cup": "trophy"})])
@@ -271,7 +280,7 @@ def test_a_timer_waits_until_the_kind_of_its_object_is_declared_again() -> None:
 def test_a_mistyped_old_name_reports_the_timers_that_stay_stranded() -> None:
     world = TestWorld([cup_game("cup")])
     world.login("ann").call("game.start")
-    warned(world, cup_game("cup", "award"))
+    warned(world, cup_game("cup", "award"), allow_harm=True)
     assert "game.pay leaves 1 timer" in warned(world, cup_game("cup", "award", methods={"pya": "award"}))
 
 
@@ -280,6 +289,4 @@ def test_a_rename_to_an_undeclared_field_needs_consent(farms: Farms) -> None:
     world.create("market")
     edits = {'"market"': '"market", schema=2', "orders": "sales"}
     version = farms.version(edits, "plugin.migrate(Market, to=2, renamed={'orders': 'slaes'})")
-    group = world._cluster.groups[0]
-    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-    assert "to slaes, which" in "".join(deletions(find_dropped(assemble([load_plugin(version)]), stored)))
+    assert "to slaes, which" in "".join(deletions(dropped_by(world, version)))

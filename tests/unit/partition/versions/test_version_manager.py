@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from subprocess import CompletedProcess
 from typing import Any
 from unittest.mock import patch
 
@@ -32,9 +31,11 @@ from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
-from partition.versions import dry_load
+from partition.versions import dry_load, dry_run
+from partition.versions.compatibility.values import GroupValues
+from partition.versions.planning import PlannedChange, PluginChange
 from partition.versions.plugin_set import read_code
-from partition.versions.version_manager import PluginChange, VersionManager, new_version_manager
+from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import DOWN, UP, pets, plugin_folder
 
 OID = 1 << 20
@@ -50,6 +51,13 @@ def config(tmp_path: Path) -> ClusterConfig:
 
 def parse_change(arguments: dict[str, Any]) -> PluginChange:
     return PluginChange.of(parse_request("worker.plugin.set", arguments, group=0))
+
+
+def plan_of(manager: VersionManager, change: PluginChange, store: Store, **options: Any) -> PlannedChange:
+    with closing(GroupValues(store)) as values:
+        return manager.plan(
+            change, manager.plan_input(store), lambda scope: [[*values.all(scope)]], **options
+        )
 
 
 class World:
@@ -69,23 +77,23 @@ class World:
         return versions
 
     def change(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> dict[str, Any]:
-        """Carry out a change like a primary."""
+        """Carry out a change like a primary that has every consent."""
         if folder is not None:
             more |= {"code": pack(folder).data, "folder": str(folder)}
         order = parse_change({"action": action, "name": name, **more})
-        plan = self.manager.plan(order, self.manager.plan_input(self.store), self.spare)
+        plan = plan_of(self.manager, order, self.store, spare=self.spare)
         return to_document(
             self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
         )
 
     def install(self, folder: Path) -> None:
         """Reload `pets` as a setup step. The dry load runs in this process, which is much faster."""
-
-        def run_here(request: bytes) -> CompletedProcess[bytes]:
-            result = dry_load.check(msgpack.unpackb(request, strict_map_key=False))
-            return CompletedProcess([], 0, json.dumps(result).encode(), b"")
-
-        with patch.object(dry_load, "_run_process", run_here), patch("connserver.system.set_memory_limit"):
+        checker = dry_load.Checker()
+        here = nullcontext(lambda request, timeout_s: checker.answer(request))
+        with (
+            patch.object(dry_run, "separate_process", lambda: here),
+            patch("connserver.system.set_memory_limit"),
+        ):
             self.change("reload", "pets", folder)
 
     def refused(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> str:
@@ -211,7 +219,7 @@ def test_a_plugin_that_cannot_be_loaded_changes_nothing(world: World, tmp_path: 
 def test_a_plugin_that_hangs_while_it_is_loaded_is_refused(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("partition.versions.dry_load.LOAD_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("partition.versions.dry_run.LOAD_TIMEOUT_S", 0.3)
     bad = plugin_folder(tmp_path / "bad", "bad", "import time\ntime.sleep(60)")
     assert "not loaded within 0.3 s" in world.refused("attach", folder=bad)
 
@@ -307,10 +315,11 @@ def test_a_version_is_kept_while_a_job_runs_it(world: World, tmp_path: Path) -> 
     assert not first.exists()
 
 
-def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World, tmp_path: Path) -> None:
+def test_a_stored_object_that_cannot_be_migrated_counts_as_harm(world: World, tmp_path: Path) -> None:
     stored(world, 1, name="rex")  # without `noise`, as an even older version may have left it
     newer = plugin_folder(tmp_path / "pets", "pets", pets(2, UP), version="2.0")
-    assert "failed on 0000000000100000: KeyError: 'noise'" in world.refused("reload", "pets", newer)
+    (impact,) = world.change("reload", "pets", newer)["impacts"]
+    assert impact["harms"] and "failed on 0000000000100000: KeyError: 'noise'" in impact["example"]
 
 
 @pytest.mark.slow
@@ -493,7 +502,7 @@ def test_renames_wait_for_the_end_of_an_upgrade(world: World, tmp_path: Path) ->
     folder = plugin_folder(tmp_path / "pets", "pets", pets(1) + "\nplugin.migrate(kinds={'dog': 'pet'})")
     change = parse_change({"action": "reload", "name": "pets", "code": pack(folder).data})
     with pytest.raises(PluginLoadError, match=r"renames .* upgrade --finish"):
-        world.manager.plan(change, world.manager.plan_input(world.store), level=lambda: 7)
+        plan_of(world.manager, change, world.store, level=lambda: 7)
 
 
 def test_a_change_checked_against_an_older_revision_is_refused(world: World, tmp_path: Path) -> None:
@@ -539,9 +548,7 @@ def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_pa
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
     plan = parse_change({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
-    assert (
-        world.manager.plan(plan, world.manager.plan_input(world.store)).invisible == ()
-    )  # nothing is stored
+    assert plan_of(world.manager, plan, world.store).verdict.invisible == []  # nothing is stored
     stored(world, 1, name="rex", noise=3)
     (invisible,) = world.change("reload", "pets", newer)["invisible"]
     assert (invisible["kind"], invisible["field"], invisible["objects"], invisible["successor"]) == (
@@ -607,7 +614,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
         return manifest_of(folder, source)
 
     monkeypatch.setattr(copies, "_manifest", manifest)
-    plan = backup.plan(again, backup.plan_input(world.store))
+    plan = plan_of(backup, again, world.store)
     following.join(60)
     assert plan.describe().now == "1.0"
 

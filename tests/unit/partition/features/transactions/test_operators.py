@@ -9,13 +9,11 @@ from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.assembly import assemble
-from partition.callbacks.stored_data import stored_data
 from partition.features.transactions.waits import describe_waits
 from partition.serving.operator_requests import operate
 from partition.serving.waiting_commands import WaitingCommand
-from partition.versions.impact.assess import assess
-from partition.versions.impact.outline import outline_of
 from tests.support.operator import operator
+from tests.support.verdicts import verdict_of
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import check, lent, login_in, name_in, start
 
@@ -128,9 +126,8 @@ def test_status_and_reload_checks_know_what_waits():
         assert describe_waits(group) == []
         world.advance(3.5)
         assert describe_waits(group) == [WaitRecord("lent", bob.oid, "player", "market.run", ann.group, 3, 1)]
-        stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-        assert not assess(group.plugins, outline_of(group.plugins), stored, lambda arguments: [])
-        impacts = assess(group.plugins, outline_of(assemble([])), stored, lambda arguments: [])
+        assert not verdict_of(group.store, group.plugins, group.plugins).impacts
+        impacts = verdict_of(group.store, group.plugins, assemble([])).impacts
         assert [str(impact).split()[1] for impact in impacts] == ["market.note", "market.run"]
     assert describe_waits(group) == []
 
