@@ -75,7 +75,8 @@ class Replica:
         self.store = store
         self.versions = versions = new_version_manager(load_cluster(root / "cluster.toml"), root / node, 0)
         versions.load_from(store)
-        versions.plan = lambda change, given, *_: versions.untested_plan(change, *given[:2])  # much faster
+        # Much faster than a dry run.
+        versions.plan = lambda change, given, *_: versions.untested_plan(change, given.plugin_set, given.code)
         self.commands = PluginCommands(
             asyncio.get_running_loop(),
             versions,

@@ -221,9 +221,10 @@ class TestGameDirectory:
             game.stage()
 
 
+@pytest.mark.parametrize("allow_harm", [False, True])
 @pytest.mark.parametrize("flags", [(), ("--allow-harm",)])
-def test_an_undo_allows_harm_if_the_previous_release_knows_the_flag(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...]
+def test_an_undo_allows_harm_if_the_deployment_did_and_the_previous_release_knows_the_flag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...], allow_harm: bool
 ) -> None:
     folder = plugin_folder(tmp_path, "toys", "")
     config = Mock(plugins=[Mock(path=folder)], gateway=Mock(files=None))
@@ -236,6 +237,8 @@ def test_an_undo_allows_harm_if_the_previous_release_knows_the_flag(
         for _ in range(2)
     )
     old.output.return_value = " ".join(["Options: --yes", *flags])
-    activation._roll_back(Mock(), old, new, "game")
-    new.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", "--allow-harm")
-    old.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", *flags)
+    activation._roll_back(Mock(manifest=Mock(allow_harm=allow_harm)), old, new, "game")
+    new.run.assert_called_with(
+        "plugin", "reload", "toys", folder, "--groups=all", *["--allow-harm"] * allow_harm
+    )
+    old.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", *flags * allow_harm)

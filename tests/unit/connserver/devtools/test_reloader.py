@@ -167,6 +167,7 @@ def test_a_typed_answer_accepts_the_harm_of_the_refused_files(
 ) -> None:
     monkeypatch.setattr("connserver.system.can_read_terminal", lambda: True)
     monkeypatch.setattr("connserver.devtools.reloader.list_parked_calls", lambda admin: Mock(calls=[]))
+    monkeypatch.setattr("connserver.devtools.reloader.unfinished_upgrade", lambda config: "")
     cluster, folder = PluginCluster(toys="old"), plugin_folder(tmp_path, "toys", "")
     cluster.set_folder("toys", folder)
     cluster.plan_extras = {"impacts": [HARM], "client_breaks": ["Clients break."]}

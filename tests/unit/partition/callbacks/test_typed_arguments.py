@@ -148,7 +148,8 @@ def test_constraints_hold_for_fields(annotation, good, bad, problem):
 def test_stored_violations_do_not_lock_a_field(size):
     game = OneField(dict[str, int], {})
     game.assign({f"item{number}": -1 for number in range(size)})
-    game.reload(dict[str, pydantic.PositiveInt], {})
+    with pytest.warns(UserWarning, match="violates its new constraints in 1 player object"):
+        game.reload(dict[str, pydantic.PositiveInt], {})
     assert not game.run(lambda ctx, me: me.value.update(new=1))
     assert "greater than 0" in game.run(lambda ctx, me: me.value.update(item0=-2))
 
@@ -232,7 +233,8 @@ def test_a_violation_cannot_come_from_the_default_or_grow():
     game = OneField(Annotated[list[int], at.MinLen(4)], [])
     assert "at least 4" in game.assign([1])
     assert not game.assign([1] * 4)
-    game.reload(Annotated[list[int], at.MaxLen(2)], [])
+    with pytest.warns(UserWarning, match="violates its new constraints in 1 player object"):
+        game.reload(Annotated[list[int], at.MaxLen(2)], [])
     assert "at most 2" in game.assign([1] * 5)
     assert not game.assign([1] * 3)
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import pytest
 
 from connserver import Context, Object, Plugin, transient
+from connserver.errors import PluginLoadError
 from connserver.limits import CALLBACK_SENDS_BYTES
 from partition.kernel.call_routing import MAX_HOPS_PER_TURN
 from partition.kernel.timers import MAX_STALE_ENTRIES
@@ -127,8 +128,9 @@ def test_a_timer_is_held_while_its_callback_takes_other_arguments() -> None:
     world = TestWorld([plugin], partitions=1)
     ann = world.login("ann")
     ann.call("meet.move")
-    with pytest.warns(UserWarning, match="requires the argument hours"):
+    with pytest.raises(PluginLoadError, match="hours is now required"):
         world.use([newer])
+    world.use([newer], allow_harm=True)
     world.advance(61)
     assert world.fields(ann)["gold"] == 100
     world.use([plugin])

@@ -23,6 +23,8 @@ from partition.group import Group
 from partition.kernel import scans
 from partition.testing import TestWorld
 from partition.testing.invariants import TrackingStore
+from partition.versions.compatibility.scan import Scope
+from partition.versions.compatibility.values import GroupValues
 from tests.support.assembled import assembled_world
 from tests.support.tracing import count_lines
 
@@ -115,6 +117,7 @@ def without_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans, "IMMEDIATE_OBJECTS", 0)
     monkeypatch.setattr(outages, "IMMEDIATE_PARTITIONS", 0)
     monkeypatch.setattr(room_registry, "ERASED_PAGE", 2)
+    monkeypatch.setattr("partition.callbacks.stored_data.SAMPLED_ENTITIES", 2)
 
 
 def failover(world: TestWorld) -> Callable[[], object]:
@@ -145,7 +148,7 @@ def report(group: Group) -> object:
 
 
 def check(group: Group) -> object:
-    return stored_data(group.store, group.plugins, 2, 1 << 20, remembered={}, now=0)
+    return stored_data(group.store, group.plugins, remembered={}, now=0), group.store.snapshot()
 
 
 OPERATIONS: dict[str, Callable[[TestWorld], Callable[[], object]]] = {
@@ -209,7 +212,7 @@ def test_a_partition_is_converted_before_a_handler_and_its_time_limit_start() ->
 
 def test_values_of_sleeping_entities_that_no_longer_fit_are_reported_once() -> None:
     world = asleep(FEW)
-    world.use([game("type")])
+    world.use([game("type")], allow_harm=True)
     store = group_of(world).store
     for tree in store.images("tree"):
         assert store.live(tree.oid).water == "dry"
@@ -218,9 +221,10 @@ def test_values_of_sleeping_entities_that_no_longer_fit_are_reported_once() -> N
     assert "'water' was reset" in incident
 
 
-def test_the_check_samples_sleeping_objects_of_each_kind() -> None:
-    kinds = sorted(sample.image.kind for sample in check(group_of(asleep(FEW))).live)
-    assert kinds == ["daily", "daily", "player", "player", "tree", "tree"]
+def test_the_check_reads_the_transient_fields_of_sleeping_objects() -> None:
+    kinds = ["daily", "player", "tree"]
+    items = GroupValues(group_of(asleep(FEW)).store).all(Scope(dict.fromkeys(kinds), frozenset(kinds)))
+    assert sorted(item.image.kind for item in items if item.live) == sorted(kinds * FEW)
 
 
 def test_a_new_primary_finishes_unlisting_blockers() -> None:

@@ -289,7 +289,7 @@ def test_work_that_borrows_the_wrong_kind_is_parked(is_timer):
     ann.call("bank.start", to=bob.oid)
     world.advance(1)
     assert [(row.borrows, row.object_name[:3]) for row in world.parked] == [(True, "ann")]
-    world.use(version(has_typo=False))
+    world.use(version(has_typo=False), allow_harm=True)  # the check cannot tell the kind behind an ID
     world.advance(1)
     assert world.fields(bob)["gold"] == 1 and not world.parked
 

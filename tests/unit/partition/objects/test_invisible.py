@@ -93,7 +93,7 @@ def test_a_field_with_another_type_is_refused_as_for_any_field(world: TestWorld)
     with pytest.warns(UserWarning, match="ships"):
         world.use([game()])
     with pytest.raises(
-        PluginLoadError, match=r"an invalid value in 'ships': must be an integer.*raise the schema"
+        PluginLoadError, match=r"with schema=2.*an invalid value in 'ships': must be an integer"
     ):
         world.use([game(ships=1)])
     world.use([game(ships=[])])
@@ -352,7 +352,9 @@ def test_members_of_a_room_never_see_invisible_data(map_name: bool) -> None:
     with pytest.warns(UserWarning) as warnings:
         world.use([match(OpenScore, map_name=map_name)])
     gone = ["scores.*.secret"] if map_name else ["map", "scores.*.secret"]
-    assert [str(one.message).split()[2] for one in warnings] == gone
+    client_break, *invisible = (str(one.message) for one in warnings)
+    assert "Released clients may misread" in client_break
+    assert [text.split()[2] for text in invisible] == gone
     state: dict[str, Any] = {}
     world.advance(0.1)
     assert "secret" not in repr(bob.shared("match"))

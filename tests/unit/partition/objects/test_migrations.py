@@ -176,7 +176,7 @@ def test_a_rename_after_the_new_name_was_used_loses_neither_value() -> None:
     ann = world.login("ann")
     world.put(ann, ships=[{"price": 1}])
     with pytest.warns(UserWarning, match=r'renamed=\{"ships": "fleet"\}'):
-        world.use([fleet(["fleet"], 1)])
+        world.use([fleet(["fleet"], 1)], allow_harm=True)
     ann.call("fleet.add")
     world.use([fleet(["fleet"], 2, renamed={"ships": "fleet"})])
     assert world.fields(ann) == {"fleet": [{"price": 1}]}

@@ -110,7 +110,7 @@ def test_a_damaged_object_is_refused_by_name_and_stays_as_it_is() -> None:
     refusal = stage.run.open_user(ANN, "ann").error
     assert refusal is not None and refusal.reason == error.reason and not stage.incidents
     assert stage.store.damaged() == [broken] and get(stage.store, PluginTable(), ANN).damaged
-    assert not list(stage.store.samples(9)), "it says nothing about a new version of the plugin"
+    assert not list(stage.store.samples("player", 9)), "it says nothing about a new version of the plugin"
     outcome = delete(stage.store, assemble([plugin]), ANN)
     assert outcome.images == [Image(ANN, "player", 1, None)] and not stage.store.damaged()
 

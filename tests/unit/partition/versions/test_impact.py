@@ -200,10 +200,12 @@ def test_moving_the_spawn_point_of_an_entity_with_data_needs_consent(
     assert len(wells.keys() - world.all("well").keys()) == 1
 
 
-@pytest.mark.filterwarnings("ignore:Removing acres.crop.grow")
 def test_rename_reports_objects_that_already_have_the_new_name(farms: Farms) -> None:
+    world, version = farms.settled(), farms.version(added='plugin.migrate(kinds={"weed": "crop"})')
+    with pytest.raises(PluginLoadError, match="loses 3 objects stored as crop before that migration"):
+        world.use([version])
     with pytest.warns(UserWarning, match="stored as crop before that migration .* in 3 objects"):
-        farms.settled().use([farms.version(added='plugin.migrate(kinds={"weed": "crop"})')])
+        world.use([version], allow_harm=True)
 
 
 @pytest.mark.parametrize(

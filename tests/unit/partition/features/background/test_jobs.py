@@ -175,8 +175,13 @@ def test_a_clock_that_is_set_back_does_not_delay_a_retry() -> None:
 def test_a_job_waits_for_a_plugin_that_can_run_it(change: Any) -> None:
     world, ann = start(Service(BUSY), retries=1)
     ann.call("game.order")
-    with pytest.warns(UserWarning, match="without a handler|rejects the argument text"):
-        world.use([job_game(Service(), **change)] if change else [])
+    if change:
+        with pytest.raises(PluginLoadError, match=r"1 job without a handler|cannot run 1 job"):
+            world.use([job_game(Service(), **change)])
+        world.use([job_game(Service(), **change)], allow_harm=True)
+    else:
+        with pytest.warns(UserWarning, match="without a handler"):
+            world.use([])
     world.advance(2)
     with pytest.raises(ClusterError, match=r"still parked: .*game\.work"):
         retry_call(operator(world), parked(world)[0].call)

@@ -95,7 +95,7 @@ def test_following_survives_the_rollback_of_a_rename() -> None:
 
 def test_following_a_removed_field_ends_and_reveals_nothing() -> None:
     world, ann = started()
-    world.use([race("snails")])
+    world.use([race("snails")], allow_harm=True)
     (incident,) = world.incidents.values()
     assert "'pawns'" in incident and "ctx.follow" in incident
     world.incidents.clear()

@@ -54,7 +54,7 @@ def test_fast_fields_that_no_longer_fit_are_reset_with_a_message() -> None:
     world = TestWorld([race()])
     ann = world.login("ann")
     ann.join("race")
-    world.use([race(Truck)])
+    world.use([race(Truck)], allow_harm=True)
     world.advance(1)
     (text,) = world.incidents.values()
     assert text.startswith("race: the field 'cars' was reset") and "'load' is missing in the Truck" in text

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from connserver import Context, Object, Plugin, Result
+from connserver.errors import PluginLoadError
 from partition.features.scheduling import sweeps
 from partition.testing import TestWorld
 
@@ -90,8 +91,9 @@ def test_a_sweep_waits_for_its_plugin() -> None:
     other = Plugin("game", "1.1")
     other.kind("player")(Player)
     ann.call("game.gift", gold=5)
-    with pytest.warns(UserWarning, match="without a handler"):
+    with pytest.raises(PluginLoadError, match="without a handler"):
         world.use([other])
+    world.use([other], allow_harm=True)
     world.advance(60)
     assert world.fields(ann)["gold"] == 0 and running(world) == 1
     world.use([plugin])

@@ -257,6 +257,6 @@ def test_edits_that_no_longer_fit_are_an_incident():
 
 def test_an_object_that_its_migration_makes_too_large_is_refused():
     world, ann, bob = begin()
-    world.use([game(schema=2, prize="x" * OBJECT_BYTES)])
+    world.use([game(schema=2, prize="x" * OBJECT_BYTES)], allow_harm=True)
     assert ann.call("game.take", other=bob)["error"] == "too_large"
     check(world)
