@@ -6,7 +6,7 @@ pair of shapes that no rule here recognizes as equal or wider is therefore a dif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
@@ -34,7 +34,7 @@ def compare(old: Declarations, new: Declarations) -> Comparison:
     return Comparison(
         {name: _differences(old.kinds[name], each) for name, each in new.kinds.items() if name in old.kinds},
         {
-            name: _differences(old.handlers[name], each)
+            name: [*_differences(old.handlers[name], each), *_retargeted(old.handlers[name], each, new.kinds)]
             for name, each in new.handlers.items()
             if name in old.handlers
         },
@@ -46,11 +46,15 @@ def _differences(old: Declared, new: Declared) -> list[Difference]:
     schema = new.schema and max(new.schema, old.schema + 1)
     place = Place(schema=schema, is_converted=old.schema != new.schema)
     retired = old.retired if old.schema else old.retired or {}
-    differences = list(_Shapes(retired, is_kind=bool(schema)).compare(old.shape, new.shape, place))
-    if old.targets and new.targets and set(old.targets).isdisjoint(new.targets):
-        change = f"{new.shape.name} no longer runs on the kind {old.targets[0]}"
-        differences.append(Difference(Effect.MISREADS, place, change, "keep it, and add another handler"))
-    return differences
+    return list(_Shapes(retired, is_kind=bool(schema)).compare(old.shape, new.shape, place))
+
+
+def _retargeted(old: Declared, new: Declared, kinds: Container[str]) -> Iterator[Difference]:
+    """The work of a removed kind waits for its return, and the scan reports that removal instead."""
+    remaining = [each for each in old.targets if each in kinds]
+    if remaining and new.targets and set(remaining).isdisjoint(new.targets):
+        change = f"{new.shape.name} no longer runs on the kind {remaining[0]}"
+        yield Difference(Effect.MISREADS, Place(), change, "keep it, and add another handler")
 
 
 def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
