@@ -69,7 +69,7 @@ class KindScan:
             migrates
             or self.reads_transients
             or bool(effects - {Effect.HIDES})
-            or (bool(effects) and self._objects <= MAX_COUNTED_OBJECTS)
+            or ((bool(effects) or not old.is_running) and self._objects <= MAX_COUNTED_OBJECTS)
         )
         self.outdated_schemas = [schema for schema in counts if self._runs_game_code(schema)]
 
