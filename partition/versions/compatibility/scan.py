@@ -117,6 +117,13 @@ class Scan:
         old, new = self._old, self._new
         added = [name for name in new.kinds if name not in old.kinds or not old.kinds[name].is_running]
         for name, declared in self._removed_kinds().items():
+            if (first := self._table.renamed_kinds.stored(name)) != name:
+                text = (
+                    f"The kind {name} now has the objects of {first}, so the game loses {{}} stored as "
+                    f"{name} before that migration. To prevent that, rename {name} too, in the same call."
+                )
+                yield name, text
+                continue
             successors = [each for each in added if _resemble(declared, new.kinds[each])]
             if name == old.user_kind and new.user_kind in added:
                 successors = [new.user_kind]
