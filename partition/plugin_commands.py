@@ -282,7 +282,7 @@ class PluginCommands:
             if check.plan.before.revision == revision and change.revision in (None, revision):
                 return check
         self._forget_check()
-        scan = LiveScan(GroupValues(store, self._awaited_work), self._report)
+        scan = LiveScan(GroupValues(store, self._versions.current.table, self._awaited_work), self._report)
         try:
             plan = await self._plan(change, scan)
             plan = replace(plan, verdict=await scan.named(plan.verdict))

@@ -12,13 +12,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from enum import Enum, Flag
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
 from connserver.plugin.type_migrations import Convert, TypeMigration
 from connserver.protocol.annotations import NO_DEFAULT, Choice, Primitive, Record, Type
 from connserver.protocol.plain_values import plain_member
+
+T = TypeVar("T")
 
 
 class Step(Struct, frozen=True):
@@ -28,6 +30,8 @@ class Step(Struct, frozen=True):
     new: str
     convert: Convert | None = None
     is_one_way: bool = False
+    is_lent: bool = False
+    back: Convert | None = None
 
 
 class FormerForms:
@@ -39,11 +43,15 @@ class FormerForms:
         """Each with the types that the target's members have in the newer version."""
         self.uses_lent = False
         """Whether a lent migration has applied to any of the types that were resolved."""
+        self.restores_names = False
+        """Whether one of them declares a member that a lent migration drops or merges."""
+        self.conversions: dict[tuple[str, str], Convert] = {}
+        """The latest function that converts a member in place, by the names of its record and itself."""
 
     def routes(self, record: Record) -> dict[str, list[Step]]:
         """Return, by stored name, the steps that take a value to a declared member or drop it."""
         declared = {member.name for member in record.members}
-        forwards = [step for migration in self.own.get(record.name, ()) for step in _steps(migration)]
+        forwards = [step for migration in _of_record(self.own, record) for step in _steps(migration)]
         backwards = list(self._steps_back(record, forwards))
         routes = {}
         for start in dict.fromkeys(step.old for step in backwards + forwards):
@@ -54,36 +62,29 @@ class FormerForms:
                     name = step.new
             if route and (name in declared or not name):
                 routes[start] = route
-                self.uses_lent |= route[0] in backwards
+                self.uses_lent |= route[0].is_lent
+                if convert := route[0 if route[0].is_lent else -1].convert:
+                    self.conversions[record.name, start] = convert
         return routes
 
     def _steps_back(self, record: Record, own: list[Step]) -> Iterator[Step]:
         types = {member.name: member.type for member in record.members}
         shared = {(step.old, step.new) for step in own}
-        for migration, newer_types in reversed(self.lent.get(record.name, ())):
+        for migration, newer_types in reversed(_of_record(self.lent, record)):
             for step in reversed(_steps(migration)):
-                back = migration.converted[step.new][1] if step.convert else None
                 if step.old == step.new:
                     applies = step.old not in types or types[step.old] != newer_types.get(step.old)
                 else:
                     applies = bool(step.new) and (step.old, step.new) not in shared
-                if applies and (back or not step.convert):
-                    yield Step(step.new, step.old, back)
-
-    def conversion(self, target: str, member: str) -> Convert | None:
-        """Return the latest function that converts a member in this version's direction."""
-        own = [each.converted[member][0] for each in self.own.get(target, ()) if member in each.converted]
-        lent = [
-            each.converted[member][1] for each, _ in self.lent.get(target, ()) if member in each.converted
-        ]
-        return lent[-1] if len(lent) > len(own) else own[-1] if own else None
+                if applies and (step.back or not step.convert):
+                    yield Step(step.new, step.old, step.back, is_lent=True, back=step.convert)
 
     def restored(self, record: Record) -> dict[str, Any]:
         """Return the values of the members that a newer version has dropped."""
         values = {}
-        for migration, _ in self.lent.get(record.name, ()):
+        for migration, _ in _of_record(self.lent, record):
             for member in (each for each in record.members if each.name in migration.dropped):
-                fallback = migration.dropped[member.name]
+                fallback, self.restores_names = migration.dropped[member.name], True
                 if (value := member.default if fallback is NO_DEFAULT else fallback) is not NO_DEFAULT:
                     values[member.name], self.uses_lent = value, True
         return values
@@ -94,21 +95,33 @@ class FormerForms:
         lent = [migration for migration, _ in self.lent.get(cls.__name__, ())]
         for newer in dict.fromkeys(each.target for each in lent if isinstance(each.target, type(Enum))):
             successors = _former_members(newer, [each for each in lent if each.target is newer])
-            for name, member in cls.__members__.items():
-                successor = successors.get(plain_member(member)) or successors.get(name)
+            current = stored_values(cls)
+            for value, name in current.items():
+                successor = successors.get(value, successors.get(name))
+                self.restores_names |= successor not in (None, name)
                 if successor and (successor == name or successor not in cls.__members__):
-                    if (value := plain_member(newer[successor])) not in stored_values(cls):
-                        former.setdefault(value, name)
-                    former.setdefault(successor, name)
-                    self.uses_lent = True
+                    keys = [key for key, each in successors.items() if each == successor]
+                    for key in (*keys, successor, plain_member(newer[successor])):
+                        if key not in current and key not in cls.__members__ and key not in former:
+                            former[key], self.uses_lent = name, True
         return former
+
+
+def _of_record(by_target: Mapping[str, list[T]], record: Record) -> list[T]:
+    """A dataclass inherits the migrations of its base classes."""
+    names = (
+        dict.fromkeys(base.__name__ for base in reversed(record.cls.__mro__)) if record.cls else [record.name]
+    )
+    return [each for name in names for each in by_target.get(name, ())]
 
 
 def _steps(migration: TypeMigration) -> list[Step]:
     converted, moves = migration.converted, [*migration.renamed.items()]
     moves += [(name, name) for name in converted if name not in migration.renamed.values()]
     return [
-        Step(old, new, converted[new][0], not converted[new][1]) if new in converted else Step(old, new)
+        Step(old, new, converted[new][0], not converted[new][1], back=converted[new][1])
+        if new in converted
+        else Step(old, new)
         for old, new in moves
     ] + [Step(name, "", None, fallback is NO_DEFAULT) for name, fallback in migration.dropped.items()]
 

@@ -77,7 +77,6 @@ class ImageTables:
     def __init__(self) -> None:
         self.on_pack: Callable[[str, int, int, Rows], None] = lambda kind, schema, partition, rows: None
         """Called for each table that is being packed. It must not use the tables."""
-        self.on_put: Callable[[list[Image]], None] | None = None
         self._columns: dict[str, dict[tuple[int, int], Column]] = {}
         """Kind → (schema, block) → column."""
         self._blocks: list[tuple[Column, ...]] = [()] * (PARTITIONS // BLOCK_PARTITIONS)
@@ -136,8 +135,6 @@ class ImageTables:
 
         A run of images that replace rows of one table needs only one search for that table.
         """
-        if self.on_put is not None:
-            self.on_put(images := list(images))
         rows: Rows = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data

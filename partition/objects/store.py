@@ -57,6 +57,7 @@ class Store(LiveObjects):
         """Changes of objects whose kind has shared fields, since the group last sent them."""
         self.previous_images: dict[int, Image | None] | None = None
         """The previous images of changed plugin objects and timers; None if no history is kept."""
+        self._on_put: Callable[[Iterable[Image]], None] | None = None
         self._scan: tuple[str, int, Iterator[list[Image]]] | None = None
         """The unfinished scan of `batches`: its kind, the last id returned, and the remaining batches."""
         self._suspect_images: dict[int, bool | None] = {}
@@ -141,9 +142,9 @@ class Store(LiveObjects):
         """Return all images as they are now. This is fast even for millions of them."""
         return self._images.snapshot()
 
-    def watch(self, on_put: Callable[[list[Image]], None] | None) -> None:
+    def watch(self, on_put: Callable[[Iterable[Image]], None] | None) -> None:
         """Pass all new images and deletions to this function, instead of to the previous one."""
-        self._images.on_put = on_put
+        self._on_put = on_put
 
     def page(self, kind: str, after: int, count: int) -> list[Image]:
         """Return the first `count` images of a kind with ids above `after`. "" means all plugin kinds."""
@@ -212,7 +213,12 @@ class Store(LiveObjects):
     def _has_only_images(self) -> bool:
         """Whether nothing else must follow a change of an image, as in most backups."""
         return self.previous_images is None and not (
-            self._indexes or self._live or self._unread_transients or self.ids.ranges or self._suspect_images
+            self._on_put
+            or self._indexes
+            or self._live
+            or self._unread_transients
+            or self.ids.ranges
+            or self._suspect_images
         )
 
     def put_snapshots(self, images: Collection[Image]) -> None:
@@ -221,6 +227,8 @@ class Store(LiveObjects):
             for image in images:
                 self._suspect_images.pop(image.oid, None)
         self._images.put(images)
+        if self._on_put is not None:
+            self._on_put(images)
 
     def snapshots_in(self, partition: int) -> Mapping[int, bytes]:
         """The data of a partition's snapshots of transient fields by id, until the next change."""
@@ -279,6 +287,8 @@ class Store(LiveObjects):
             self._suspect_images.pop(oid, None)
         replaced: list[Image] | None = [] if self._indexes or self.previous_images is not None else None
         self._images.put((image,), replaced)
+        if self._on_put is not None:
+            self._on_put((image,))
         former = replaced[0] if replaced else None
         if self.previous_images is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
             self.previous_images.setdefault(oid, former)

@@ -182,7 +182,10 @@ def _union(options: tuple[Type, ...], inners: list[Translate | None]) -> Transla
 
 
 def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Translate:
-    """A step that renames always converts. Of the others, a value takes as few as make it fit, last first."""
+    """A step that renames always converts. Of the others, a value takes as few as make it fit, last first.
+
+    Before that, it tries the steps from the earliest one that was evidently written for it.
+    """
     misfit = _misfit(type_)
     attempts = dict.fromkeys(
         tuple(step for at, step in enumerate(steps) if at >= first or step.old != step.new)
@@ -190,7 +193,10 @@ def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Tran
     )
 
     def translate(value: Any) -> Any:
-        for attempt in attempts:
+        likely = [
+            each for each in reversed(attempts) if len(steps) > 1 and each and _round_trips(each[0], value)
+        ]
+        for attempt in sorted([*likely, *attempts], key=bool):  # without a step if it fits
             problem, result = "its result does not have the declared type", value
             try:
                 for step in attempt:
@@ -205,6 +211,13 @@ def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Tran
         raise ValueError(f"the conversion of {steps[-1].new!r} fails, because {problem}")
 
     return translate
+
+
+def _round_trips(step: Step, value: Any) -> bool:
+    with suppress(Exception):
+        if step.convert and step.back:
+            return repr(to_plain(step.back(to_plain(step.convert(copied(value)))))) == repr(value)
+    return False
 
 
 def _misfit(type_: Type) -> Callable[[Any], float]:

@@ -57,7 +57,9 @@ class Update:
             for impact in assess(running, outline, data.fixed, group.store.snapshot())
         ]
         self._warnings = sorted({text for data in stored for text in speed_warnings(new, data.speeds)})
-        self._values = [GroupValues(group.store, group.background_work.awaited.values) for group in groups]
+        self._values = [
+            GroupValues(group.store, running, group.background_work.awaited.values) for group in groups
+        ]
         for values in self._values:
             self._scan.test(values.all(self._scan.scope))
 

@@ -208,7 +208,8 @@ def _features(table: PluginTable) -> dict[str, tuple[int, str]]:
 def main() -> None:
     """Answer the requests on standard input."""
     requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # a plugin must not consume requests
+    with Path(os.devnull).open("rb") as nothing:
+        os.dup2(nothing.fileno(), 0)  # a plugin must not consume requests
     os.dup2(2, 1)  # what a plugin prints goes to standard error
     os.environ["PYTHONBREAKPOINT"] = "0"  # the workers report it
     system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)

@@ -33,7 +33,7 @@ def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> Plu
     refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
     refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
     scan = Scan(Declarations.unpack(repaired.declarations), table, store.counts())
-    with closing(GroupValues(store)) as values:
+    with closing(GroupValues(store, PluginTable())) as values:
         scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))
     verdict, is_partial = scan.verdict(), time.monotonic() >= deadline
     for impact in verdict.impacts:

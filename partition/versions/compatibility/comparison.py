@@ -108,8 +108,10 @@ class _Shapes:
             yield from self._options(old, new, place)
             return
         yield from compare_limits(old, new, place)
+        if old.form != new.form and old.has_migrations:
+            yield Difference(Effect.MIGRATES, place, f"{place} may lose the migrations of {old}")
         if forms <= {"choice", "flags"}:
-            yield from compare_members(old, new, place)
+            yield from compare_members(old, new, place, self._retired or {})
         if forms == {"record"}:
             yield from self._records(old, new, place)
         elif forms == {"map"}:
@@ -151,12 +153,12 @@ class _Shapes:
                 yield from self._rejected(old, new, replace(place, old=path))
                 continue
             successor = max(candidates, key=lambda each: _likeness(option, each))
-            for each in candidates:
+            for at, each in enumerate(candidates):
                 step = () if new is each else (Option(new, each),)
                 here = replace(place, old=path + step, new=place.new + step)
                 if each is successor:
                     yield from self.compare(option, each, replace(here, old=path))
-                elif old == new or _are_distinct(option, each):
+                elif old == new or _are_distinct(option, each, is_first=at < candidates.index(successor)):
                     continue
                 elif not (each.is_plain and not successor.is_plain):  # options with classes come first
                     yield from (found for found in self.compare(option, each, here) if found.effect in SILENT)
@@ -165,7 +167,7 @@ class _Shapes:
                     each is not successor or any(each.name == was.name for was in old.options)
                 ):
                     change = f"{option} in {place} is read as {each}"
-                    remedy = 'keep both options, and make them differ by a field such as kind: Literal["axe"]'
+                    remedy = f"keep {option} before {each}, and give each a `Literal` field of its own"
                     yield Difference(Effect.MISREADS, here, change, remedy)
 
     def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
@@ -210,9 +212,17 @@ class _Shapes:
                 candidates = {name: each for name, each in added.items() if old.slots.get(name, each).name}
                 yield from self._removed(slot, candidates, here)
             elif slot.name in new.slots and new.slots[slot.name].name != new.slots[stored].name:
-                yield _forgotten(slot, here)
+                yield replace(
+                    _forgotten(slot, here), remedy="keep its migration, and do not use its old name"
+                )
             else:
                 yield from self._kept(slot, new.slots[stored], here)
+        yield from self._added(old, new, filled, place)
+
+    def _added(
+        self, old: Shape, new: Shape, filled: Mapping[str, Slot], place: Place
+    ) -> Iterator[Difference]:
+        """`filled` has the old slot of each new member that has one."""
         for name, slot in new.declared.items():
             here = replace(place, member=name)
             if slot.is_required and not (name in filled and filled[name].is_required):
@@ -221,6 +231,12 @@ class _Shapes:
             here = replace(_into(place, stored), new=(*place.new, slot.name), member=stored)
             if slot.name and not old.slots.get(stored, Slot("", ANY)).name and (former := self._former(here)):
                 yield from self.compare(former, slot.shape, here)
+        if place.old and not self._is_kind and new.declared.keys() - filled:
+            for parent, _, name in (path.rpartition(".") for path in self._retired or ()):
+                if parent == dotted(place.old) and name not in new.slots:  # see `without_unknown_members`
+                    change = f"{new}.{name} was removed earlier, and a new field may be its new name"
+                    remedy = place.migration(f'dropped=["{name}"]')
+                    yield Difference(Effect.REJECTS, place, change, remedy, _holds(name, ""))
 
     def _former(self, place: Place) -> Shape | None:
         """Return the shape in which an earlier version may have left a member that is now declared."""
@@ -232,7 +248,6 @@ class _Shapes:
     def _kept(self, old: Slot, new: Slot, place: Place) -> Iterator[Difference]:
         stored = place.member
         is_new = (old.name, old.conversions) != (new.name, new.conversions)
-        is_new |= bool(new.conversions) and stored == new.name and str(old.shape) != str(new.shape)
         if is_new and new.is_one_way and (new.name or old.is_required):
             option = (
                 f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}'
@@ -246,20 +261,35 @@ class _Shapes:
         if new.name not in (stored, old.name):
             change = f"{place} is renamed to {new.name}, which has a value too"
             yield Difference(Effect.COLLIDES, place, change, "choose another name", _holds(stored, ""))
-        converts = place.is_converted or bool(new.conversions)
+        converts = place.is_converted or (is_new and bool(new.conversions))
         inner = replace(
             _into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts
         )
-        if is_new and stored == new.name and old.shape.classes & new.shape.classes - {type(None)}:
+        overlap = old.shape.classes & new.shape.classes - {type(None)}
+        if is_new and new.conversions and stored == new.name and overlap:
             change = f"{place} is not converted where an old value has the new type too"
             remedy = "rename it in the same call of plugin.migrate"
             yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles)
         elif is_new or GAME_CODE in new.conversions or (new.conversions and old.shape != new.shape):
             yield Difference(Effect.MIGRATES, inner, f"{place} is migrated")
-        if stored == new.name or not (is_new and new.conversions):
-            for each in self.compare(old.shape, new.shape, inner):
-                if not (is_new and new.conversions and each.effect is not Effect.MISREADS):
-                    yield each
+        yield from self._inside(old, new, inner, is_new=is_new)
+
+    def _inside(self, old: Slot, new: Slot, place: Place, *, is_new: bool) -> Iterator[Difference]:
+        differences = list(self.compare(old.shape, new.shape, place))
+        if not new.conversions:
+            yield from differences
+        elif is_new and place.old[-1] == new.name:  # it converts only the values that do not fit
+            yield from (each for each in differences if each.effect is Effect.MISREADS)
+        elif not is_new:
+            yield from differences
+            for each in differences[:1]:  # the earlier conversion would take what no longer fits
+                yield replace(
+                    each,
+                    effect=Effect.MISREADS,
+                    place=place,
+                    affects=lambda value: old.shape.resembles(value) and not new.shape.resembles(value),
+                    removed=None,
+                )
 
     def _removed(self, slot: Slot, added: Mapping[str, Slot], place: Place) -> Iterator[Difference]:
         name = place.member
@@ -317,11 +347,18 @@ def _likeness(old: Shape, new: Shape) -> tuple[int, ...]:
     )
 
 
-def _are_distinct(old: Shape, new: Shape) -> bool:
-    """Whether no value of one can be taken for the other, as with records that have a `Literal` as a tag."""
+def _are_distinct(old: Shape, new: Shape, *, is_first: bool = False) -> bool:
+    """Whether no value of one can be taken for the other, as with records that have a `Literal` as a tag.
+
+    If the new option `is_first`, it takes the values that were stored before a tag with a default existed.
+    """
     if old.form == new.form == "choice":
-        return old.members.keys().isdisjoint(new.members)
-    common = [name for name in old.declared if name in new.slots]
+        return (old.members | old.former).keys().isdisjoint(new.members)
+    common = [
+        name
+        for name, slot in old.declared.items()
+        if name in new.slots and (slot.is_required or not is_first)
+    ]
     return any(_are_distinct(old.slots[name].shape, new.slots[name].shape) for name in common)
 
 

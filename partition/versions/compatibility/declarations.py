@@ -52,7 +52,7 @@ MAX_STORED_BYTES: Final = OBJECT_BYTES // 2
 class Declared(Struct, frozen=True, omit_defaults=True):
     """A kind's fields, a handler's arguments, or what clients receive, as the slots of a record.
 
-    * `schema`, `transients`: those of a kind.
+    * `schema`, `transients`: those of a kind. `steps` describes its declared migrations, by schema.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -67,12 +67,14 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     is_open: bool = False
     retired: dict[str, Shape] | None = {}
     is_running: bool = True
+    steps: dict[int, str] = {}
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
     """Kinds and handlers by their stored names, and what clients send and receive.
 
-    `migrations` describes the type migrations that the plugins declare.
+    `migrations` describes the type migrations that the plugins declare. The `reverted` plugins have
+    undone some.
     """
 
     kinds: dict[str, Declared] = {}
@@ -82,6 +84,7 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
     user_kind: str = ""
     migrations: tuple[str, ...] = ()
     plugins: tuple[str, ...] = ()
+    reverted: tuple[str, ...] = ()
 
     def packed(self) -> bytes:
         """Return what a group remembers for later changes, or nothing if that is too large."""
@@ -139,6 +142,7 @@ def declarations_of(table: PluginTable) -> Declarations:
         table.user_kind,
         tuple(table.type_migrations),
         tuple(table.plugins),
+        tuple(name for name, forms in table.former_forms.items() if forms.uses_lent or forms.restores_names),
     )
 
 
@@ -155,10 +159,11 @@ class _Describer:
         self._translators = Translators(self._forms, from_client=use == "sent")
 
     def kind(self, kind: Kind) -> Declared:
-        steps = [step for step in kind.up.values() if isinstance(step, DeclaredMigration)]
-        dropped = {path: Slot("", ANY) for step in steps for path in step.dropped if "." not in path}
+        steps = {to: step for to, step in kind.up.items() if isinstance(step, DeclaredMigration)}
+        dropped = {path: Slot("", ANY) for step in steps.values() for path in step.dropped if "." not in path}
         shape = Shape("record", kind.cls.__name__, slots=dropped | self._fields(kind.fields.values()))
-        return Declared(self._plugin, shape, kind.schema, kind.transients)
+        described = {to: f"{step.moved} {step.dropped} {step.converts}" for to, step in steps.items()}
+        return Declared(self._plugin, shape, kind.schema, kind.transients, steps=described)
 
     def visible_fields(self, kind: Kind) -> Declared:
         entity = self._table.entities.get(kind.cls)
@@ -270,6 +275,7 @@ class _Describer:
     def _routed(self, slot: Slot, route: list[Step]) -> Slot:
         functions = [step.convert for step in route if step.convert]
         names = tuple(each.__name__ if is_built_in(each) else GAME_CODE for each in functions)
+        names += ("backwards",) if any(step.convert and step.is_lent for step in route) else ()
         return replace(slot, conversions=names, is_one_way=route[-1].is_one_way)
 
     def _slot(self, member: Member) -> Slot:

@@ -71,6 +71,15 @@ def _name(oid: str, stores: Sequence[Store]) -> str:
     return f"object {oid}"
 
 
+def unmigrated_sentence(what: str) -> str:
+    """Describe a value that the new version reads otherwise in its stored form than in its current one."""
+    return (
+        f"The earlier migrations now give {what} another value in {{}}, which nothing has written since. To "
+        "prevent that, keep those migrations and their types, use the current names in them, and rename "
+        "what you convert again."
+    )
+
+
 def sentence(difference: Difference, consequence: str) -> str:
     """Describe a harm. `consequence` has a `{}` for its count."""
     return f"{difference.change}, {consequence}. To prevent that, {difference.remedy}."
@@ -96,7 +105,7 @@ def silent_changes(
 def _is_ambiguous(difference: Difference, after: Any, forms: FormerForms) -> bool:
     """Whether a value has both the old and the new type, and the conversion would change it."""
     place = difference.place
-    convert = forms.conversion(place.owner, place.member)
+    convert = forms.conversions.get((place.owner, place.member))
     for value in filter(difference.affects, values_at(after, place.new)):
         with suppress(Exception):  # it is not written for values that need no conversion
             if convert and value is not None and to_plain(convert(copied(value))) != value:

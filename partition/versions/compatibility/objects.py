@@ -22,7 +22,13 @@ from partition.objects.kinds import Kind
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.versions.compatibility.declarations import Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect
-from partition.versions.compatibility.findings import Findings, cause_of_failure, sentence, silent_changes
+from partition.versions.compatibility.findings import (
+    Findings,
+    cause_of_failure,
+    sentence,
+    silent_changes,
+    unmigrated_sentence,
+)
 from partition.versions.compatibility.resets import LiveValues, resets_of_image, resets_of_values
 from partition.versions.compatibility.shapes import dotted
 
@@ -38,6 +44,7 @@ class KindScan:
         self,
         kind: Kind,
         old: Declared,
+        new: Declared,
         differences: list[Difference],
         counts: Mapping[int, int],
         forms: FormerForms | None,
@@ -57,6 +64,9 @@ class KindScan:
             if each.effect in (*HARMFUL, Effect.CONVERTS, Effect.COLLIDES)
             and (each.place.old or each.place.member not in old.transients)
         ]
+        self._has_type_migrations = bool(kind.translated) or any(
+            each.shape.has_migrations for each in old.shape.declared.values()
+        )
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
         self.resets: dict[tuple[str, bool], ResetField] = {}
@@ -71,22 +81,28 @@ class KindScan:
             or bool(effects - {Effect.HIDES})
             or ((bool(effects) or not old.is_running) and self._objects <= MAX_COUNTED_OBJECTS)
         )
-        self.outdated_schemas = [schema for schema in counts if self._runs_game_code(schema)]
+        self._has_edited_steps = any(
+            new.steps.get(to) != step for to, step in old.steps.items() if to <= kind.schema
+        )
+        self.outdated_schemas = [schema for schema in counts if self._may_migrate_otherwise(schema)]
 
-    def _runs_game_code(self, schema: int) -> bool:
-        """Whether objects still await an earlier migration, whose function may have changed."""
+    def _may_migrate_otherwise(self, schema: int) -> bool:
+        """Whether objects still await an earlier migration, which may have changed."""
         steps = self._kind.migrations(schema)
-        return any(not isinstance(step, DeclaredMigration) or step.converts for _, step in steps)
+        return any(
+            self._has_edited_steps or not isinstance(step, DeclaredMigration) or step.converts
+            for _, step in steps
+        )
 
-    def test(self, image: Image, live: LiveValues | None) -> None:
-        """Test an object, with its transient fields if it has any."""
+    def test(self, image: Image, live: LiveValues | None, current: Image | None) -> None:
+        """Test an object; see `Item`."""
         kind, noun = self._kind, f"{self._kind.name} object"
         before = after = None
         try:
             if self._compared or kind.schema != self._old.schema:
                 before, after = self._before(image), kind.read(image)
                 self._dropped |= (before.keys() & self._stored) - after.keys() - set(kind.transients)
-            self._load(image)
+            loaded = self._load(image)
             self._find_resets(image, live)
         except DamagedObject:
             return  # the running version cannot read it either
@@ -99,9 +115,24 @@ class KindScan:
             after |= kind.translate(
                 migrate_transients(kind, live.image, TransientValues(values, live.schema))
             )
-        changes = silent_changes(self._compared, before, after, self._forms)
+        changes = list(silent_changes(self._compared, before, after, self._forms))
         for text, place in {sentence(each, "which changes {}"): each.place for each in changes}.items():
             self._findings.add(text, noun, image.oid, f", in {dotted(place.old) or place.member}")
+        if current is not None and not changes:
+            self._compare_forms(image, current, loaded)
+
+    def _compare_forms(self, image: Image, current: Image, loaded: dict[str, Any]) -> None:
+        """A dormant object must read as if the running version had written it."""
+        kind = self._kind
+        try:
+            expected = kind.load(current).__dict__
+        except PluginLoadError:
+            expected = {}
+        for name in (name for name in kind.stored if expected.get(name, loaded[name]) != loaded[name]):
+            if kind.load(image).__dict__[name] == loaded[name]:  # else a migration draws random numbers
+                # Otherwise the author has only edited a function, presumably to correct it.
+                harms = bool(self._has_edited_steps or (self._differences and self._has_type_migrations))
+                self._findings.add(unmigrated_sentence(name), f"{kind.name} object", image.oid, harms=harms)
 
     def _before(self, image: Image) -> dict[str, Any]:
         """Return the fields in the running version's schema, or none if the new one cannot produce that."""
@@ -113,7 +144,7 @@ class KindScan:
         except PluginLoadError:
             return {}  # as in a rollback, for an object that the running version has never written
 
-    def _load(self, image: Image) -> None:
+    def _load(self, image: Image) -> dict[str, Any]:
         kind = self._kind
         loaded = kind.load(image)
         if image.schema != kind.schema or kind.translated:
@@ -125,6 +156,7 @@ class KindScan:
             if field.violations and value != field.default and any(field.violations(value)):
                 text = f"The field {name} violates its new constraints in {{}}. Those values stay readable."
                 self._findings.add(text, f"{kind.name} object", image.oid, harms=False)
+        return loaded.__dict__
 
     def _find_resets(self, image: Image, live: LiveValues | None) -> None:
         kind = self._kind

@@ -15,7 +15,7 @@ from connserver.plugin.results import Result
 from connserver.storage.outbox_state import OUTBOX_MESSAGE
 from partition.callbacks.arguments import RESULT
 from partition.callbacks.key_scopes import STORED_ANSWER
-from partition.callbacks.plugin_table import PluginTable, is_client_call
+from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, is_client_call
 from partition.features.background.jobs import Job
 from partition.features.scheduling.sweeps import StoredSweep
 from partition.features.sessions.session import StoredSession
@@ -26,7 +26,13 @@ from partition.objects.kinds import TIMER
 from partition.objects.stored_form import readable
 from partition.versions.compatibility.declarations import Declarations, stored_handlers
 from partition.versions.compatibility.differences import HARMFUL, SILENT, Difference, Effect
-from partition.versions.compatibility.findings import Findings, cause_of_failure, sentence, silent_changes
+from partition.versions.compatibility.findings import (
+    Findings,
+    cause_of_failure,
+    sentence,
+    silent_changes,
+    unmigrated_sentence,
+)
 from partition.versions.compatibility.shapes import ANY
 
 NOUNS: Final = {
@@ -45,6 +51,7 @@ NOUNS: Final = {
 OPERATIONS: Final = {Waiter.KIND: "operation", OUTBOX_MESSAGE: "body"}
 """The fields that hold a packed operation."""
 
+_NO_RESULT: Final = Result(None)
 _GAME_VALUES: Final = frozenset({"arguments", "fields", "value", "message"})
 
 
@@ -65,6 +72,30 @@ def records_in(image: Image) -> Iterator[dict[str, Any]]:
             pending += value
 
 
+def _handlers_of(kind: str, record: dict[str, Any]) -> set[str]:
+    if kind == StoredSession.KIND:
+        return set(record.get("hears", {}).values())
+    if record.get("op") == "room.call" or not (
+        isinstance(record.get("arguments"), dict) or kind == StoredLoan.KIND
+    ):
+        return set()
+    # A job's `then` has a continuation of its own.
+    names = record.get("method"), record.get("function"), kind != Job.KIND and record.get("then")
+    return {name for name in names if isinstance(name, str)}
+
+
+def current_arguments(
+    kind: str, record: dict[str, Any], running: Mapping[str, Method | DurableFunction]
+) -> dict[str, Any]:
+    """Return a record's arguments as each of its running handlers reads them, if they have a former form."""
+    arguments, current = record.get("arguments", {}), {}
+    for name in _handlers_of(kind, record) & running.keys():
+        with suppress(ClientError):
+            if (translated := running[name].signature.translated(arguments)) != arguments:
+                current[name] = translated
+    return current
+
+
 class WorkScan:
     """`differences` has the handlers of the changed plugins that both versions declare."""
 
@@ -82,12 +113,7 @@ class WorkScan:
         self._findings = findings
         running = {name for name, each in old.handlers.items() if each.is_running}
         self._removed = running - new.handlers.keys()
-        # A retired member beside a new one looks like a rename; see `without_unknown_members`.
-        self._differences = {
-            name: each
-            for name, each in differences.items()
-            if each or (old.handlers[name].retired and old.handlers[name].shape != new.handlers[name].shape)
-        }
+        self._differences = {name: each for name, each in differences.items() if each}
         # A new plugin, or a rename with a mistyped old name, can leave work stranded that it should rescue.
         extended = {new.handlers[name].plugin for name in new.handlers.keys() - running}
         self._rechecked = extended & table.with_renames | set(table.plugins) - set(old.plugins)
@@ -97,25 +123,32 @@ class WorkScan:
         """Whether any pending work can be affected."""
         return bool(self._removed or self._differences or self._rechecked)
 
-    def test(self, kind: str, record: dict[str, Any]) -> None:
-        """Test one of the `records_in` a system object of this kind."""
+    def test(self, kind: str, record: dict[str, Any], current: Mapping[str, Any]) -> None:
+        """Test one of the `records_in` a system object of this kind, with its `current_arguments`."""
         noun, arguments = NOUNS[kind], record.get("arguments")
-        if kind == StoredSession.KIND:
-            names = set(record.get("hears", {}).values())
-        elif isinstance(arguments, dict) or kind == StoredLoan.KIND:
-            names = {record.get("method"), record.get("function"), kind != Job.KIND and record.get("then")}
-        else:
-            return
-        oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
-        for name in (each for each in names if isinstance(each, str) and record.get("op") != "room.call"):
+        for name in _handlers_of(kind, record):
+            oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
             if name in self._differences and arguments is not None and not is_client_call(name):
-                for text in dict.fromkeys(self._problems(name, arguments, record)):
+                problems = set(self._problems(name, arguments, record))
+                if (
+                    not problems
+                    and name in current
+                    and self._bind(name, current[name]) != self._bind(name, arguments)
+                ):
+                    problems = {unmigrated_sentence(f"an argument of {name}")}
+                for text in problems:
                     self._findings.add(text, noun, oid)
             elif name in self._removed or (
                 name not in self._handlers and name.partition(".")[0] in self._rechecked
             ):
                 harms = arguments is not None and self._is_stranded(name)
                 self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
+
+    def _bind(self, name: str, arguments: dict[str, Any]) -> object:
+        try:
+            return self._handlers[name].signature.bind_internal(arguments, _NO_RESULT)
+        except ClientError:
+            return None
 
     def _is_stranded(self, name: str) -> bool:
         """A client gets an error instead, and detaching a plugin is meant to suspend its work."""
@@ -132,14 +165,15 @@ class WorkScan:
         awaited = self._old[name].shape.slots.get(RESULT)
         try:
             after = signature.translated(arguments)
-            signature.bind_internal(after, Result(None) if awaited else None)
+            signature.bind_internal(after, _NO_RESULT if awaited else None)
         except ClientError:
             cause = cause_of_failure(differences, arguments, after)
             yield (
                 sentence(cause, f"so {name} cannot run {{}}")
                 if cause
                 else f"{name} cannot read the arguments of {{}}. To prevent that, declare what is renamed or "
-                "dropped with plugin.migrate, and let each conversion accept all old values."
+                "dropped with plugin.migrate, let each conversion accept all old values, and give a default "
+                "to what holds a dropped enum member."
             )
             return
         for each in silent_changes(

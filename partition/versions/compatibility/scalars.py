@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from partition.versions.compatibility.differences import Difference, Effect, Place
-from partition.versions.compatibility.shapes import Shape
+from partition.versions.compatibility.shapes import Shape, dotted
 
 _BOUND: Final = re.compile(r"(.*(?:least|most|than)) (-?[0-9]+(?:\.[0-9]+)?)")
 MAX_NAMED_MEMBERS: Final = 5
@@ -39,55 +41,68 @@ def _implies(old: str, new: str) -> bool:
     return growth <= 0 if before[1].endswith(("least", "greater than")) else growth >= 0
 
 
-def compare_members(old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+def compare_members(
+    old: Shape, new: Shape, place: Place, retired: Mapping[str, Shape]
+) -> Iterator[Difference]:
     """Yield the values of an enum that are gone, or stand for another member."""
-    was, now, current_names = old.former | old.members, new.former | new.members, set(new.members.values())
-    moved, replaced, removed, migrated = (dict[str, str]() for _ in range(4))
-    spellings = {repr(name.lower()) for name in current_names}
-    for value, name in was.items():
-        renamed = new.former.get(repr(name), name)
-        if value not in now:
-            if value not in old.members and value.lower() in spellings:
-                continue  # a former name that has returned, and was never a stored value
-            (moved if name and name in current_names and value in old.members else removed)[value] = name
-        elif value not in new.members:
-            if now[value] != name or value in old.members:
-                migrated[value] = name
-        elif not (old.name and new.name) or now[value] in (renamed, new.former.get(value)):
-            continue
-        elif f"{name}={now[value]}" not in new.labels and f"{now[value]}={name}" not in old.labels:
-            (moved if renamed in current_names else replaced)[value] = name
-
-    def difference(effect: Effect, values: dict[str, str], change: str, remedy: str = "") -> Difference:
-        bits = sum(int(value) for value in values if value.isdigit()) if old.form == "flags" else 0
-
-        def affects(value: Any) -> bool:
-            return bool(value & bits) if bits and type(value) is int else repr(value) in values
-
-        return Difference(effect, place, change, remedy, affects)
-
+    names, moved = set(new.members.values()) - {""}, {}
+    spellings = {repr(name.lower()) for name in names}
+    for value, name in (old.former | old.members).items():
+        here, holds = replace(place, member=f"={value}"), _is_one_of(old, [value])
+        if value in new.members:
+            # A rollback brings back a member that a migration has merged or dropped.
+            name_then = retired.get(dotted((*place.old, here.member)), Shape("")).name
+            if _keeps_meaning(old, new, value, name) or (
+                value not in old.members and name_then == new.members[value]
+            ):
+                continue
+            if value in old.members and new.former.get(repr(name), name) in names:
+                moved[value] = name
+            else:
+                yield Difference(Effect.MISREADS, place, *_describe_replacement(old, new, value), holds)
+        elif value in new.former:
+            if value in old.members or new.former[value] != name:
+                gone = Shape("choice", name) if value in old.members else None
+                yield Difference(Effect.MIGRATES, here, f"{new} is migrated", removed=gone)
+        elif value in old.members and name in names:
+            moved[value] = name
+        elif value in old.members or value.lower() not in spellings:  # else a name, which was never stored
+            # Flags may read a removed number as a combination.
+            effect = Effect.MISREADS if new.form == "flags" != old.form else Effect.UNLISTED
+            yield Difference(effect, place, *_describe_removal(old, new, place, value), holds)
     if moved:
-        value, name = next(iter(moved.items()))
-        change = (
-            f"{new}.{name} is read as {now[value]}" if value in now else f"{new}.{name} has another value"
-        )
-        kept = _listed(f"{name} = {value}" for value, name in moved.items())
-        remedy = f"give the members their stored values, and new ones other values: {kept}"
-        yield difference(Effect.MISREADS, moved, change, remedy)
-    for value, name in replaced.items():
-        remedy = f"give {now[value]} another value"
-        if name and now[value] not in was.values():
-            line = f'plugin.migrate({new}, renamed={{"{name}": "{now[value]}"}})'
-            remedy = f"add {line}, or if it is unrelated, {remedy}"
-        yield difference(
-            Effect.MISREADS, {value: name}, f"{new}.{name or value} is read as {now[value]}", remedy
-        )
-    for value, name in removed.items():
-        # Flags may read a removed number as a combination.
-        effect = Effect.MISREADS if new.form == "flags" != old.form else Effect.UNLISTED
-        yield difference(effect, {value: name}, *_describe_removal(old, new, place, value))
-    if migrated:
-        yield difference(Effect.MIGRATES, {}, f"{new} is migrated")
+        yield Difference(Effect.MISREADS, place, *_describe_move(new, moved), _is_one_of(old, moved))
+
+
+def _keeps_meaning(old: Shape, new: Shape, value: str, name: str) -> bool:
+    now = new.members[value]
+    is_declared = now in (new.former.get(repr(name), name), new.former.get(value))
+    is_alias = f"{name}={now}" in new.labels or f"{now}={name}" in old.labels
+    is_restored = value not in old.members and old.former.get(repr(now)) == name
+    return not (old.name and new.name) or is_declared or is_alias or is_restored
+
+
+def _is_one_of(shape: Shape, values: Collection[str]) -> Callable[[Any], bool]:
+    bits = sum(int(value) for value in values if value.isdigit()) if shape.form == "flags" else 0
+    return lambda value: bool(value & bits) if bits and type(value) is int else repr(value) in values
+
+
+def _describe_move(new: Shape, moved: dict[str, str]) -> tuple[str, str]:
+    value, name = next(iter(moved.items()))
+    change = f"is read as {new.members[value]}" if value in new.members else "has another value"
+    kept = _listed(f"{name} = {value}" for value, name in moved.items())
+    return (
+        f"{new}.{name} {change}",
+        f"give the members their stored values, and new ones other values: {kept}",
+    )
+
+
+def _describe_replacement(old: Shape, new: Shape, value: str) -> tuple[str, str]:
+    name, now = old.members.get(value), new.members[value]
+    remedy = f"give {now} another value"
+    if name and now not in old.members.values():
+        remedy = f'add plugin.migrate({new}, renamed={{"{name}": "{now}"}}), or if it is unrelated, {remedy}'
+    return f"{new}.{name or value} is read as {now}", remedy
 
 
 def _describe_removal(old: Shape, new: Shape, place: Place, value: str) -> tuple[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, repeat
 from typing import Any
 
 from msgspec import Struct
@@ -27,17 +28,23 @@ from partition.versions.compatibility.shapes import ANY, Shape, dotted
 
 
 class Item(Struct, frozen=True, array_like=True, gc=False):
-    """An object or a system object to test."""
+    """An object or a system object to test. `live` has an object's transient fields.
+
+    If the running version migrates it, `current` is the result, and `arguments` that for each record in it.
+    """
 
     image: Image
     live: LiveValues | None = None
+    current: Image | None = None
+    arguments: tuple[dict[str, Any], ...] = ()
 
 
 class Scope(Struct, frozen=True):
-    """What a scan must read: these kinds, in all schemas or the listed ones, some with transient fields."""
+    """What a scan must read: these kinds, in all schemas or the listed ones, some with more of `Item`."""
 
     kinds: dict[str, list[int] | None] = {}
     with_transients: frozenset[str] = frozenset()
+    with_current: frozenset[str] = frozenset()
 
     def includes(self, kind: str, schema: int) -> bool:
         """Whether it has the objects of this kind and schema."""
@@ -103,7 +110,9 @@ class Scan:
         kind, counts = self._table.kinds.by_name[name], Counter(self._counts.get(name, {}))
         counts[kind.schema] += self._count(USER) if name == self._table.user_kind else 0
         forms = self._table.former_forms.get(kind.plugin)
-        return KindScan(kind, self._old.kinds[name], differences, counts, forms, self._findings)
+        return KindScan(
+            kind, self._old.kinds[name], self._new.kinds[name], differences, counts, forms, self._findings
+        )
 
     def _removed_kinds(self) -> dict[str, Declared]:
         return {
@@ -145,7 +154,19 @@ class Scan:
                 kinds |= dict.fromkeys([*stored_as, *(OPERATIONS if self._table.worlds else ())])
             elif scan.outdated_schemas:
                 kinds[name] = scan.outdated_schemas
-        return Scope(kinds | dict.fromkeys(NOUNS if self._work.is_needed else ()), frozenset(with_transients))
+        return Scope(
+            kinds | dict.fromkeys(NOUNS if self._work.is_needed else ()),
+            frozenset(with_transients),
+            self._compared_forms(),
+        )
+
+    def _compared_forms(self) -> frozenset[str]:
+        """A rollback is meant to bring back what the migrations have dropped from dormant values."""
+        old, new = self._old, self._new
+        if any(self._plugin in ("", name) for name in old.reverted + new.reverted):
+            return frozenset()
+        kinds = [name for name in self._kinds if old.kinds[name].schema <= new.kinds[name].schema]
+        return frozenset([*kinds, *(NOUNS if old.migrations else ())])
 
     def test(self, items: Iterable[Item]) -> None:
         """Test these items, which run the new version's migrations."""
@@ -153,8 +174,10 @@ class Scan:
             if item.image.kind not in NOUNS:
                 self._test_object(item)
                 continue
-            for record in records_in(item.image):
-                self._work.test(item.image.kind, record)
+            for record, current in zip(
+                records_in(item.image), chain(item.arguments, repeat({})), strict=False
+            ):
+                self._work.test(item.image.kind, record, current)
                 if record.get("op") == "entity.handover" and record.get("data"):
                     self._test_object(_entity_in(record))
 
@@ -163,7 +186,7 @@ class Scan:
         if image.kind in self._replaced:
             self._findings.add(self._replaced[image.kind], "object", image.oid)
         elif kind is not None and kind.name in self._kinds:
-            self._kinds[kind.name].test(image, item.live)
+            self._kinds[kind.name].test(image, item.live, item.current)
 
     def findings(self) -> Verdict:
         """Return what the tested values have shown so far, without the rest of the verdict."""

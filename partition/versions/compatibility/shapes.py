@@ -69,6 +69,18 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         return {name: slot for name, slot in self.slots.items() if slot.name == name}
 
     @property
+    def has_migrations(self) -> bool:
+        """Whether its values can be stored in a former form."""
+        return (
+            bool(self.former)
+            or any(item.has_migrations for item in self.items)
+            or any(
+                name != slot.name or slot.conversions or slot.shape.has_migrations
+                for name, slot in self.slots.items()
+            )
+        )
+
+    @property
     def classes(self) -> set[type]:
         """The classes of its plain values."""
         if self.form in ("union", "choice"):

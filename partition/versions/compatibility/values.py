@@ -16,11 +16,15 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.packing import reusable_packer
 from connserver.storage.outbox_state import OUTBOX_MESSAGE
 from partition.callbacks.effects import Background
+from partition.callbacks.plugin_table import PluginTable
 from partition.kernel.calls import Continuation
 from partition.objects.conversion import image_in_schema
+from partition.objects.exact_form import PACK_ERRORS
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
+from partition.versions.compatibility.declarations import stored_handlers
+from partition.versions.compatibility.pending_work import NOUNS, current_arguments, records_in
 from partition.versions.compatibility.resets import LiveValues
 from partition.versions.compatibility.scan import Item, Scope
 
@@ -36,11 +40,15 @@ class GroupValues:
     `in_memory` returns the background work whose `then` has yet to run.
     """
 
-    def __init__(self, store: Store, in_memory: Callable[[], Iterable[Background]] = tuple) -> None:
+    def __init__(
+        self, store: Store, running: PluginTable, in_memory: Callable[[], Iterable[Background]] = tuple
+    ) -> None:
         self.store = store
         self.total = 0
         """How many objects `all` yields, about."""
         self._in_memory = in_memory
+        self._kinds = running.kinds
+        self._handlers = stored_handlers(running)
         self._scope = Scope()
         self._written: set[int] = set()
         self._messages: deque[Image] = deque(maxlen=MAX_RECENT_MESSAGES)
@@ -116,11 +124,26 @@ class GroupValues:
 
     def _item(self, image: Image) -> Item:
         self.store.pack_excess()
-        transients = (
-            self.store.changed_transients(image) if image.kind in self._scope.with_transients else None
-        )
-        if transients is not None:
-            with suppress(PluginLoadError):  # the running version cannot read it either
-                current = image_in_schema(transients.kind, image) if transients.kind else image
-                return Item(image, LiveValues(current, transients.schema, _pack(transients.values)))
-        return Item(image)
+        scope, live, current = self._scope, None, None
+        if image.kind in NOUNS:
+            records = records_in(image) if image.kind in scope.with_current else ()
+            return Item(
+                image,
+                arguments=tuple(current_arguments(image.kind, each, self._handlers) for each in records),
+            )
+        with suppress(PluginLoadError, *PACK_ERRORS):  # the running version cannot read it either
+            if image.kind in scope.with_current:
+                current = self._in_current_form(image)
+            if image.kind in scope.with_transients and (values := self.store.changed_transients(image)):
+                migrated = image_in_schema(values.kind, image) if values.kind else image
+                live = LiveValues(migrated, values.schema, _pack(values.values))
+        return Item(image, live, current)
+
+    def _in_current_form(self, image: Image) -> Image | None:
+        kind = self._kinds.by_name.get(image.kind)
+        if kind is None or not (
+            image.schema < kind.schema or (image.schema == kind.schema and kind.translated)
+        ):
+            return None
+        current = Image(image.oid, kind.name, kind.schema, _pack(kind.read(image)))
+        return None if current == image else current
