@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
@@ -212,9 +213,10 @@ def test_a_preloaded_version_is_imported_once_and_does_not_run(
 
 @pytest.mark.slow
 def test_a_version_that_takes_the_reserve_of_a_worker_is_refused_and_unloaded(tmp_path: Path) -> None:
-    primary, imported = Primary(tmp_path), tmp_path / "imported"
+    primary, imported = Primary(tmp_path), tmp_path / str(os.getpid())  # not by the dry run
     primary.memory = MemoryLimit(256 << 20, lambda: (250 if imported.exists() else 100) << 20, "group 0")
-    reply = primary.reload(f"open({str(imported)!r}, 'w').close()", PreloadPluginChange.command.name)
+    code = f"import os, pathlib; pathlib.Path({str(tmp_path)!r}, str(os.getpid())).touch()"
+    reply = primary.reload(code, PreloadPluginChange.command.name)
     assert "took 150 MiB; the worker can spare 140 MiB" in reply.error
     assert len(list(tmp_path.glob("n1/plugins/0/hockey/*"))) == 1
 

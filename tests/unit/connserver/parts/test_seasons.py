@@ -201,6 +201,7 @@ def test_a_prize_outlives_its_board_and_is_paid_once_despite_crashes() -> None:
     assert not any(standing["prizes"] for standing in world.all("week-standing").values())
 
 
+@pytest.mark.filterwarnings("ignore:Released clients")
 def test_a_prize_waits_for_a_handler_whose_parameters_fit() -> None:
     plugin = game(winners=1)
     broken = Plugin("game", "1")
@@ -285,6 +286,7 @@ def test_any_schedule_can_follow_any_other() -> None:
                 assert end - start > min(period_s(old), period_s(new)) / 2
 
 
+@pytest.mark.filterwarnings("ignore:Released clients")
 def test_the_advice_for_a_changed_order_works_and_an_empty_board_needs_none() -> None:
     def laps(**lowest: bool) -> Plugin:
         plugin = Plugin("game", "1")

@@ -128,7 +128,11 @@ def test_status_and_reload_checks_know_what_waits():
         assert describe_waits(group) == [WaitRecord("lent", bob.oid, "player", "market.run", ann.group, 3, 1)]
         assert not verdict_of(group.store, group.plugins, group.plugins).impacts
         impacts = verdict_of(group.store, group.plugins, assemble([])).impacts
-        assert [str(impact).split()[1] for impact in impacts] == ["market.note", "market.run"]
+        assert [(str(impact).split()[1], impact.noun) for impact in impacts] == [
+            ("market.note", "pending call"),
+            ("market.run", "cross-group call"),
+            ("market.run", "loan"),
+        ]
     assert describe_waits(group) == []
 
 

@@ -54,6 +54,7 @@ def test_an_instance_is_kept_exactly_while_it_has_an_owner(world):
     assert is_gone(world)
 
 
+@pytest.mark.filterwarnings("ignore:Released clients")
 def test_a_version_without_the_state_neither_expires_nor_spares_an_owned_instance(world):
     ann = Player(world, "ann").settle("acre")
     with pytest.warns(UserWarning, match="no longer declared"):
