@@ -108,9 +108,20 @@ def _down(renamed: Mapping[str, str], converted: Mapping[str, Convert]) -> Calla
 
 def _convert(fields: Fields, converted: Mapping[str, Convert]) -> None:
     for path, convert in converted.items():
-        for parent, name in _parents(fields, path):
-            if name in parent:
-                parent[name] = to_plain(convert(parent[name]))
+        _convert_at(fields, path.split("."), convert)
+
+
+def _convert_at(node: Any, steps: list[str], convert: Convert) -> Any:
+    if not steps:
+        return to_plain(convert(node))
+    keys: Iterable[Any] = ()
+    if isinstance(node, dict):
+        keys = list(node) if steps[0] == "*" else filter(node.__contains__, steps[:1])
+    elif isinstance(node, list) and steps[0] == "*":
+        keys = range(len(node))
+    for key in keys:
+        node[key] = _convert_at(node[key], steps[1:], convert)
+    return node
 
 
 def _rename(parent: Fields, old: str, new: str) -> None:

@@ -55,7 +55,7 @@ def assemble(
     *,
     is_test: bool = False,
     legacy: Container[str] = (),
-    upcoming: Iterable[Plugin] = (),
+    lenders: Iterable[Plugin] = (),
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
@@ -63,12 +63,12 @@ def assemble(
     still be stored in a form that the older version does not know. `running` names the plugins that the
     cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
     also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
-    conversions of releases before 0.6.0. `upcoming` versions, which other groups run, lend type migrations.
+    conversions of releases before 0.6.0. `lenders` are like `newer`, but only for type migrations.
     """
     listed, newer = list(plugins), list(newer)
     with held_warnings() as warnings:
         table = _build(listed, newer, running, is_test, legacy)
-    lenders = [*newer, *upcoming]
+    lenders = [*lenders, *newer]
     for plugin in listed:
         apply_type_migrations(plugin, lenders, table)
     for source, reason in warnings:

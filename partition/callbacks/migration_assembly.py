@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import EnumType
+from itertools import chain
 from zlib import crc32
 
 from msgspec.structs import force_setattr
@@ -11,7 +12,7 @@ from msgspec.structs import force_setattr
 from connserver.plugin.imports.packages import preferring
 from connserver.plugin.registry import Plugin
 from connserver.plugin.type_migrations import TypeMigration
-from connserver.protocol.annotations import Member, Record, read_annotation
+from connserver.protocol.annotations import Member, Record, Type, read_annotation
 from connserver.protocol.introspection import parameters_of
 from partition.callbacks.arguments import Signature
 from partition.callbacks.plugin_table import PluginTable
@@ -27,11 +28,8 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
         forms.own[migration.name].append(migration)
     for migration in plugin.type_migrations:
         (_check_enum if isinstance(migration.target, EnumType) else _check_record)(migration, forms)
-    for lender in (each for each in newer if each.name == plugin.name):
-        with preferring([lender.package] if lender.package else []):
-            for migration in lender.type_migrations:
-                members = _record_of(migration).members if migration.converted else ()
-                forms.lent[migration.name].append((migration, {each.name: each.type for each in members}))
+    for migration, converted in _lent(plugin, newer):
+        forms.lent[migration.name].append((migration, converted))
     if not forms.own and not forms.lent:
         return
     table.former_forms[plugin.name] = forms
@@ -50,6 +48,21 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
         if types and world.avatar.kind.plugin == plugin.name:
             layout = repr([(each.name, each.members) for each in types])
             force_setattr(world, "row_format", crc32(layout.encode(), world.row_format))
+
+
+def _lent(plugin: Plugin, newer: Iterable[Plugin]) -> Iterator[tuple[TypeMigration, dict[str, Type]]]:
+    """Yield the migrations of other versions. Of several with the same lines, only the last is needed."""
+    by_lines = {}
+    for lender in (each for each in newer if each.name == plugin.name):
+        with preferring([lender.package] if lender.package else []):
+            lent = [(each, _converted_types(each)) for each in lender.type_migrations]
+        by_lines[tuple((str(each), *types.values()) for each, types in lent)] = lent
+    return chain.from_iterable(by_lines.values())
+
+
+def _converted_types(migration: TypeMigration) -> dict[str, Type]:
+    members = _record_of(migration).members if migration.converted else ()
+    return {member.name: member.type for member in members if member.name in migration.converted}
 
 
 def _signatures(plugin: str, table: PluginTable) -> Iterator[tuple[Signature, bool]]:

@@ -416,7 +416,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
         """Whether the table needs a rolled-back version to read the values that it has written."""
         kinds, forms = self.kinds.by_name.values(), self.former_forms.get(newer.name)
         used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
-        return bool(forms and forms.uses_lent) or any(each.function in used for each in newer.migrations)
+        uses_types = forms is not None and not forms.used.isdisjoint(newer.type_migrations)
+        return uses_types or any(each.function in used for each in newer.migrations)
 
     def require_login(self) -> None:
         """PluginLoadError if no plugin has a `@plugin.login` callback."""

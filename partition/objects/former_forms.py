@@ -30,7 +30,7 @@ class Step(Struct, frozen=True):
     new: str
     convert: Convert | None = None
     is_one_way: bool = False
-    is_lent: bool = False
+    lent: TypeMigration | None = None
     back: Convert | None = None
 
 
@@ -40,9 +40,9 @@ class FormerForms:
     def __init__(self) -> None:
         self.own: defaultdict[str, list[TypeMigration]] = defaultdict(list)
         self.lent: defaultdict[str, list[tuple[TypeMigration, Mapping[str, Type]]]] = defaultdict(list)
-        """Each with the types that the target's members have in the newer version."""
-        self.uses_lent = False
-        """Whether a lent migration has applied to any of the types that were resolved."""
+        """Each with the types that its converted members have in the newer version."""
+        self.used: set[TypeMigration] = set()
+        """The lent migrations that have applied to any of the types that were resolved."""
         self.restores_names = False
         """Whether one of them declares a member that a lent migration drops or merges."""
         self.conversions: dict[tuple[str, str], Convert] = {}
@@ -62,8 +62,8 @@ class FormerForms:
                     name = step.new
             if route and (name in declared or not name):
                 routes[start] = route
-                self.uses_lent |= route[0].is_lent
-                if convert := route[0 if route[0].is_lent else -1].convert:
+                self.used.update(step.lent for step in route if step.lent)
+                if convert := route[0 if route[0].lent else -1].convert:
                     self.conversions[record.name, start] = convert
         return routes
 
@@ -77,7 +77,7 @@ class FormerForms:
                 else:
                     applies = bool(step.new) and (step.old, step.new) not in shared
                 if applies and (step.back or not step.convert):
-                    yield Step(step.new, step.old, step.back, is_lent=True, back=step.convert)
+                    yield Step(step.new, step.old, step.back, lent=migration, back=step.convert)
 
     def restored(self, record: Record) -> dict[str, Any]:
         """Return the values of the members that a newer version has dropped."""
@@ -86,7 +86,8 @@ class FormerForms:
             for member in (each for each in record.members if each.name in migration.dropped):
                 fallback, self.restores_names = migration.dropped[member.name], True
                 if (value := member.default if fallback is NO_DEFAULT else fallback) is not NO_DEFAULT:
-                    values[member.name], self.uses_lent = value, True
+                    values[member.name] = value
+                    self.used.add(migration)
         return values
 
     def members(self, cls: type[Enum]) -> dict[Any, str]:
@@ -94,7 +95,8 @@ class FormerForms:
         former = _former_members(cls, self.own.get(cls.__name__, []))
         lent = [migration for migration, _ in self.lent.get(cls.__name__, ())]
         for newer in dict.fromkeys(each.target for each in lent if isinstance(each.target, type(Enum))):
-            successors = _former_members(newer, [each for each in lent if each.target is newer])
+            declared = [each for each in lent if each.target is newer]
+            successors = _former_members(newer, declared)
             current = stored_values(cls)
             for value, name in current.items():
                 successor = successors.get(value, successors.get(name))
@@ -103,7 +105,8 @@ class FormerForms:
                     keys = [key for key, each in successors.items() if each == successor]
                     for key in (*keys, successor, plain_member(newer[successor])):
                         if key not in current and key not in cls.__members__ and key not in former:
-                            former[key], self.uses_lent = name, True
+                            former[key] = name
+                            self.used.update(declared)
         return former
 
 

@@ -122,7 +122,7 @@ def store_whole(
     data = _pack_whole(kind, live, known)
     _copy_containers(kind, live, [name for name in names if name in kind.containers], data)
     # A migrated object is written only if it was changed: compare with the stored one after its migration.
-    if data == (kind.pack(kind.load(image)) if _is_migrated(kind, image) else image.data):
+    if data == (kind.pack(kind.load(image)) if kind.translated or _is_migrated(kind, image) else image.data):
         return None
     return Change(Image(image.oid, kind.name, kind.schema, data), kind, live)
 

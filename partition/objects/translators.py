@@ -129,7 +129,10 @@ class Translators:
                         members[name] = item
             for name, fallback in restored.items():
                 members.setdefault(name, copied(fallback))
-            return members
+            if members.keys() == value.keys():
+                return members
+            # In the order in which a dataclass is stored, so that merely reading it is no change.
+            return {name: members[name] for name in types if name in members} | members
 
         return translate if moves or restored else None
 

@@ -48,7 +48,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
-from partition.testing.updates import Update, warn_of_broken_clients
+from partition.testing.updates import Update, warn_only
 
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
@@ -364,8 +364,8 @@ class Cluster:
             verdict = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
             for text in verdict.warnings:
                 warnings.warn(text, stacklevel=3)
-            for text in verdict.client_breaks:
-                warn_of_broken_clients(text)
+            for text in (*update.notes, *verdict.client_breaks):
+                warn_only(text)
         except (PluginLoadError, Warning):
             self._deploy(former)
             raise

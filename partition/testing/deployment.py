@@ -28,10 +28,19 @@ class Deployment:
     """One version of each plugin. `table` and `packages` are those of the latest import.
 
     A `Plugin` instance was imported by the test, and keeps its globals. Where a version lacks the type
-    migrations of the `replaced` one, it gets them backwards, as in a rollback.
+    migrations of the `replaced` one, it gets them backwards. A rollback also gets the down migrations.
     """
 
-    def __init__(self, sources: Iterable[Source], replaced: Deployment | None = None) -> None:
+    def __init__(
+        self, sources: Iterable[Source], replaced: Deployment | None = None, *, is_rollback: bool = False
+    ) -> None:
+        self._rolled_back: list[Plugin] = []
+        if replaced is not None:
+            self._rolled_back = (
+                replaced._plugins
+                if is_rollback
+                else [*filter(replaced.table.uses_migrations_of, replaced._rolled_back)]
+            )
         self._newer: list[Plugin] = replaced._lenders() if replaced else []
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}
@@ -40,12 +49,7 @@ class Deployment:
         self._load(listed)
 
     def _lenders(self) -> list[Plugin]:
-        lenders = {each.name: each for each in self._plugins if each.type_migrations}
-        return [
-            *(
-                lenders | {each.name: each for each in self._newer if self.table.uses_migrations_of(each)}
-            ).values()
-        ]
+        return [*filter(self.table.uses_migrations_of, self._newer + self._rolled_back), *self._plugins]
 
     def fresh_table(self) -> PluginTable:
         """Return a table whose globals are as a new worker's. Only changed plugins are imported again."""
@@ -69,7 +73,7 @@ class Deployment:
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))
-            self.table = assemble(self._plugins, self._newer, is_test=True)
+            self.table = assemble(self._plugins, self._rolled_back, is_test=True, lenders=self._newer)
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()

@@ -46,6 +46,8 @@ class Update:
             for kind, by_schema in data.counts.items():
                 counts[kind].update(by_schema)
         old = declarations_of(running)
+        self.notes: list[str] = []
+        """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
         self._scan = Scan(
             old.with_history(Declarations.unpack(remembered)) if remembered else old, new, counts
@@ -77,12 +79,13 @@ class Update:
         harms += [f"{each.text}." for each in verdict.resets if not (each.is_removed or delete_data)]
         if harms and not allow_harm:
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        harmless = [str(each) for each in impacts if not (each.deletes or each.harms)]
-        return replace(verdict, warnings=[*harmless, *self._warnings, *verdict.warnings])
+        self.notes = [*(str(each) for each in verdict.impacts if not each.harms), *verdict.warnings]
+        hidden = [str(each) for each in totals(self._impacts) if not each.deletes]
+        return replace(verdict, warnings=[*hidden, *self._warnings])
 
 
-def warn_of_broken_clients(text: str) -> None:
-    """Issue a warning that never becomes an error, because scripts go on after this report too."""
+def warn_only(text: str) -> None:
+    """Issue a warning that never becomes an error, which would stop a harmless change."""
     try:
         warnings.warn(text, stacklevel=4)
     except UserWarning as warning:

@@ -598,15 +598,24 @@ class TestWorld:
         name = self._kind(kind)
         return {image.schema for group in self._cluster.groups for image in group.store.images(name)}
 
-    def use(self, plugins: Iterable[Source], *, delete_data: bool = False, allow_harm: bool = False) -> None:
+    def use(
+        self,
+        plugins: Iterable[Source],
+        *,
+        delete_data: bool = False,
+        allow_harm: bool = False,
+        rollback: bool = False,
+    ) -> None:
         """Replace the plugins, as a reload would. Pass all of them, including the unchanged ones.
 
         Raises `PluginLoadError`, and changes nothing, if a cluster would [stop the update](../updates.md).
         `delete_data` is the consent of `--yes`, and `allow_harm` that of `--allow-harm`. What a cluster only
         reports, such as an invisible field or a change that breaks released clients, is a warning.
+
+        With `rollback`, the plugins get the `down=True` migrations of those that they replace.
         """
         running = self._cluster.deployed()
-        new = Deployment(plugins, running if isinstance(running, Deployment) else None)
+        new = Deployment(plugins, running if isinstance(running, Deployment) else None, is_rollback=rollback)
         for invisible in self._cluster.use(new, delete_data=delete_data, allow_harm=allow_harm):
             warnings.warn(str(invisible), stacklevel=2)
 

@@ -50,7 +50,7 @@ class MemoryBudget(Struct, frozen=True):
 class Load(Struct, frozen=True, tag=True):
     """Load the plugins in these folders, and compare the one that has `changed` with the `old` declarations.
 
-    `newer`, `running` and `legacy` are passed to `assemble`. `budget` is None without a memory limit.
+    `newer`, `lenders`, `running` and `legacy` are passed to `assemble`. `budget` is None without a limit.
     """
 
     plugins: list[str]
@@ -59,6 +59,7 @@ class Load(Struct, frozen=True, tag=True):
     old: Declarations = Declarations()
     changed: str = ""
     needs_login: bool = False
+    lenders: list[str] = []
     running: Sequence[str] = ()
     legacy: Sequence[str] = ()
     budget: MemoryBudget | None = None
@@ -81,7 +82,7 @@ class Loaded(Struct, frozen=True):
     """The result of `Load`.
 
     * `features`: by plugin, the feature level that it needs, and what it does that earlier releases cannot.
-    * `needs_newer`: the plugins that use a migration of a version that was rolled back.
+    * `needs_newer`: the digests of the `newer` versions and `lenders` whose migrations are used.
     * `lacks_migrations`: the running version has type migrations that this one has not.
     * `differences`: the `Conversions.differences` of each plugin that is not a legacy version.
     """
@@ -146,18 +147,18 @@ class Checker:
             self._scan.scope,
             [*warnings, *speed_warnings(table, stored.speeds)],
             _features(table),
-            [plugin.name for plugin in newer if table.uses_migrations_of(plugin)],
+            [Path(folder).name for folder, plugin in newer.items() if table.uses_migrations_of(plugin)],
             bool(set(request.old.migrations) - set(table.type_migrations)),
             {name: [*each.differences] for name, each in table.conversions.items() if not each.is_legacy},
         )
 
 
-def _import(request: Load) -> tuple[PluginTable, list[Plugin]]:
+def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
     """Import what the worker already has, and then the rest within the memory that it can spare."""
     load = cache(lambda folder: load_plugin(Path(folder)))
     spare = PLUGIN_CHECK_MEMORY_BYTES
     if (budget := request.budget) is not None:
-        for folder in request.plugins + request.newer:
+        for folder in request.plugins + request.newer + request.lenders:
             if folder in budget.folders:
                 load(folder)
         for name in budget.libraries:
@@ -168,10 +169,13 @@ def _import(request: Load) -> tuple[PluginTable, list[Plugin]]:
     ceiling = used + PLUGIN_CHECK_MEMORY_BYTES
     system.set_memory_limit(used + spare)
     try:
-        plugins, newer = [*map(load, request.plugins)], [*map(load, request.newer)]
+        plugins, newer, lenders = (
+            [*map(load, each)] for each in (request.plugins, request.newer, request.lenders)
+        )
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
-        return assemble(plugins, newer, request.running, legacy=request.legacy), newer
+        table = assemble(plugins, newer, request.running, legacy=request.legacy, lenders=lenders)
+        return table, {folder: load(folder) for folder in request.newer + request.lenders}
     finally:
         system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from connserver.cluster.admin_api.plugins import ALL_HARM
 from connserver.errors import PluginLoadError
+from connserver.limits import STALLED_LOAN_S
 from connserver.plugin.impacts import totals
 from connserver.plugin.reset_fields import distinct
 from partition.callbacks.plugin_table import PluginTable
@@ -26,10 +27,15 @@ from partition.versions.planning import PlannedChange
 SLICE_S: Final = 0.005
 CATCH_UP_SLICE_S: Final = 0.02
 """Longer, because it has to outpace the writes."""
+BATCH_S: Final = 0.25
+"""How long testing a batch should take, because progress and cancellation come between two of them."""
 BATCH_ITEMS: Final = 1_000
 BATCH_BYTES: Final = 256 << 10
-WRITE_BACK_WAIT_S: Final = 5.0
-"""How long a switch waits for a moment in which no object at risk is lent to another group."""
+WRITE_BACK_WAIT_S: Final = STALLED_LOAN_S / 4
+"""How long a switch waits for a moment in which no object at risk is lent to another group.
+
+Transactions with groups that have switched already wait meanwhile, and must not time out.
+"""
 
 
 class LiveScan:
@@ -44,16 +50,20 @@ class LiveScan:
 
     def batches(self, scope: Scope) -> Iterator[list[Item]]:
         """Yield all items of the scope. Call it in a thread."""
-        items = self.values.all(scope)
-        while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items), self._loop).result():
+        items, count = self.values.all(scope), 1
+        while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items, count), self._loop).result():
+            started = time.monotonic()
             yield batch
+            count = (
+                min(2 * count, BATCH_ITEMS) if time.monotonic() - started < BATCH_S else len(batch) // 2 + 1
+            )
 
-    async def _next_batch(self, items: Iterator[Item]) -> list[Item]:
+    async def _next_batch(self, items: Iterator[Item], count: int) -> list[Item]:
         batch, size, deadline = [], 0, time.monotonic() + SLICE_S
         for item in items:
             batch.append(item)
             size += len(item.image.data or b"")
-            if len(batch) >= BATCH_ITEMS or size >= BATCH_BYTES or time.monotonic() > deadline:
+            if len(batch) >= count or size >= BATCH_BYTES or time.monotonic() > deadline:
                 break
         total = max(self.values.total, self._tested)
         self._report(f"{self._tested:,} of {total:,} objects" if batch else "counting other affected data")

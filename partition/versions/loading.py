@@ -168,6 +168,10 @@ class PluginLoader:
             for plugin in plugin_set.plugins
         ]
 
+    def staged_lenders(self, plugin_set: PluginSet, code: Mapping[str, bytes]) -> list[StagedPlugin]:
+        """Like `staged`, for the `lenders` of all plugins."""
+        return [self._copy(plugin, each, code) for plugin in plugin_set.plugins for each in plugin.lenders]
+
     def _copy(self, plugin: AttachedPlugin, version: Version, code: Mapping[str, bytes]) -> StagedPlugin:
         if self.is_blocked(version):
             raise PluginLoadError(
@@ -199,11 +203,7 @@ class PluginLoader:
         chosen = [self._load(copy) for copy, _ in copies]
         plugins = [each.plugin for each in chosen]
         newer = [self._lender(copy) for _, copy in copies if copy]
-        upcoming = [
-            self._lender(self._copy(each, each.upcoming, code))
-            for each in plugin_set.plugins
-            if each.upcoming
-        ]
+        lenders = [*map(self._lender, self.staged_lenders(plugin_set, code))]
         packages, names = packages_of(plugins), [plugin.name for plugin in plugins]
         try:
             with preferring(packages):
@@ -212,7 +212,7 @@ class PluginLoader:
                     newer,
                     names if running else (),
                     legacy=plugin_set.legacy_names,
-                    upcoming=upcoming,
+                    lenders=lenders,
                 )
                 if plugin_set.legacy is None and self._is_legacy(table):
                     table = assemble(plugins, newer, names, legacy=names)

@@ -125,8 +125,8 @@ class PlannedChange(Struct, frozen=True):
 
 def _still_imported(plugin_set: PluginSet) -> list[str]:
     return [
-        f"plugin {plugin.name}: workers still import version {plugin.newer.version} for its migrations back; "
+        f"plugin {plugin.name}: workers still import version {version.version} for its migrations back; "
         "to end that, reload a version that has those migrations or the newer schemas"
         for plugin in plugin_set.plugins
-        if plugin.newer is not None
+        for version in filter(None, (plugin.newer, *plugin.lenders))
     ]

@@ -46,7 +46,8 @@ class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
     `newer` is the version that ran before a rollback, for as long as values may need its migrations.
-    `upcoming` has been announced: other groups run it, and send values that need its type migrations.
+    `lenders` are further versions whose values need their type migrations: those rolled back earlier,
+    and announced ones, which other groups run.
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -55,12 +56,12 @@ class AttachedPlugin(Struct, frozen=True):
     timeout_ms: int
     previous: Version | None = None
     newer: Version | None = None
-    upcoming: Version | None = None
+    lenders: tuple[Version, ...] = ()
 
     @property
     def versions(self) -> tuple[Version, ...]:
         """The versions whose code is stored."""
-        versions = (self.chosen, self.previous, self.newer, self.upcoming)
+        versions = (self.chosen, self.previous, self.newer, *self.lenders)
         return tuple(version for version in versions if version is not None)
 
     def fields(self) -> Fields:
@@ -71,7 +72,7 @@ class AttachedPlugin(Struct, frozen=True):
             "chosen": self.chosen.fields(),
             "previous": self.previous.fields() if self.previous else None,
             "lender": self.newer.fields() if self.newer else None,  # the stored name of `newer`
-        } | ({"upcoming": self.upcoming.fields()} if self.upcoming else {})
+        } | ({"lenders": [each.fields() for each in self.lenders]} if self.lenders else {})
 
 
 class PluginSet(Struct, frozen=True):
@@ -142,7 +143,7 @@ class PluginSet(Struct, frozen=True):
             )
         previous = plugin.chosen if version.digest != plugin.chosen.digest else plugin.previous
         new = replace(plugin, chosen=version, previous=previous, timeout_ms=timeout_ms or plugin.timeout_ms)
-        return self._replaced(replace(new, newer=plugin.newer or plugin.upcoming, upcoming=None))
+        return self._replaced(new)
 
     def rolled_back(self, name: str) -> PluginSet:
         """Return the set with a plugin's previous version.
@@ -152,32 +153,33 @@ class PluginSet(Struct, frozen=True):
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
-        new = replace(
-            plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen, upcoming=None
-        )
-        return self._replaced(new)
+        new = replace(plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen)
+        return self._replaced(new).with_lender(name, plugin.newer or plugin.chosen)
 
-    def announced(self, name: str, version: Version | None) -> PluginSet:
-        """Return the same revision, in which a plugin expects this version, or else its previous one."""
+    def with_lender(self, name: str, version: Version | None = None) -> PluginSet:
+        """Return the same revision, in which this version, or else the previous one, is a lender."""
         plugin = self._attached(name)
+        imported = {each.digest for each in (plugin.chosen, plugin.newer, *plugin.lenders) if each}
+        if (lender := version or plugin.previous) is None or lender.digest in imported:
+            return self
         return replace(
-            self._replaced(replace(plugin, upcoming=version or plugin.previous)), revision=self.revision
-        )
-
-    def reverting(self, name: str) -> PluginSet:
-        """Return the same revision, in which a reloaded plugin keeps migrations as after a rollback."""
-        plugin = self._attached(name)
-        return replace(
-            self._replaced(replace(plugin, newer=plugin.newer or plugin.previous)), revision=self.revision
+            self._replaced(replace(plugin, lenders=(*plugin.lenders, lender))), revision=self.revision
         )
 
     def without_newer(self, name: str) -> PluginSet:
         """Return the set without the down migrations of the version that a plugin was rolled back from."""
-        return self._replaced(replace(self._attached(name), newer=None, upcoming=None))
+        return self._replaced(replace(self._attached(name), newer=None, lenders=()))
 
-    def keeping_newer(self, names: Container[str]) -> PluginSet:
-        """Return the same revision, in which only these plugins still import a rolled-back version."""
-        plugins = (plugin if plugin.name in names else replace(plugin, newer=None) for plugin in self.plugins)
+    def keeping_newer(self, digests: Container[str]) -> PluginSet:
+        """Return the same revision, in which only these versions are still imported for their migrations."""
+        plugins = (
+            replace(
+                plugin,
+                newer=plugin.newer if plugin.newer and plugin.newer.digest in digests else None,
+                lenders=tuple(each for each in plugin.lenders if each.digest in digests),
+            )
+            for plugin in self.plugins
+        )
         return replace(self, plugins=tuple(plugins))
 
     def _attached(self, name: str) -> AttachedPlugin:
@@ -235,7 +237,7 @@ def _attached_plugin(fields: Mapping[str, Any]) -> AttachedPlugin:
         fields["timeout_ms"],
         _version(fields["previous"]),
         _version(fields["lender"]),
-        _version(fields.get("upcoming")),
+        tuple(filter(None, map(_version, fields.get("lenders", ())))),
     )
 
 

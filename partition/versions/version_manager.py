@@ -212,7 +212,7 @@ class VersionManager:
     def _read_folders(self, plugin_set: PluginSet) -> tuple[PluginSet, dict[str, bytes]]:
         code: dict[str, bytes] = {}
         for plugin in plugin_set.plugins:
-            if any(each and self._loader.is_blocked(each) for each in (plugin.newer, plugin.upcoming)):
+            if any(each and self._loader.is_blocked(each) for each in (plugin.newer, *plugin.lenders)):
                 plugin_set = plugin_set.without_newer(plugin.name)
             folder = plugin.chosen.folder
             try:
@@ -320,7 +320,7 @@ class VersionManager:
                 run = dry_run.DryRun(exchange, copies)
                 loaded = run.load(request)
                 is_revert = loaded.lacks_migrations and change.action == "reload"
-                if is_revert and (reverting := plan.plugin_set.reverting(plan.name)) != plan.plugin_set:
+                if is_revert and (reverting := plan.plugin_set.with_lender(plan.name)) != plan.plugin_set:
                     plan = replace(plan, plugin_set=reverting)
                     continue
                 needed, feature = loaded.features.get(plan.name, (0, ""))
@@ -350,6 +350,7 @@ class VersionManager:
         return Load(
             plugins=[str(copy.manifest.folder) for copy, _ in copies],
             newer=[str(newer.manifest.folder) for _, newer in copies if newer is not None],
+            lenders=[str(each.manifest.folder) for each in loader.staged_lenders(plan.plugin_set, plan.code)],
             stored=stored,
             old=plan.old,
             changed=plan.name,
@@ -388,7 +389,7 @@ class VersionManager:
         if change.action == "rollback":
             return change.name, before.rolled_back(change.name)
         if not change.code:
-            return change.name, before.announced(change.name, None)
+            return change.name, before.with_lender(change.name)
         copy = self._loader.stage(change.code, change.folder)
         manifest = copy.manifest
         code[copy.digest] = change.code
@@ -397,7 +398,7 @@ class VersionManager:
             timeout_ms = change.timeout_ms or DEFAULT_HANDLER_TIMEOUT_MS
             return manifest.name, before.attached(manifest.name, version, timeout_ms)
         if change.action == "announce":
-            return manifest.name, before.announced(manifest.name, version)
+            return manifest.name, before.with_lender(manifest.name, version)
         if manifest.name != change.name:
             raise PluginLoadError(f"{change.folder} contains plugin {manifest.name}, not {change.name}")
         return change.name, before.reloaded(change.name, version, change.timeout_ms)

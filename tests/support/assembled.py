@@ -21,5 +21,5 @@ def _table_of(*plugins: Plugin) -> PluginTable:
 def assembled_world(plugins: list[Plugin], *positional: Any, **named: Any) -> TestWorld:
     """Return a `TestWorld` for plugins that no test modifies. A reload assembles them again, as usual."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(deployment, "assemble", lambda plugins, newer, is_test: _table_of(*plugins))
+        patch.setattr(deployment, "assemble", lambda plugins, newer, **_: _table_of(*plugins))
         return TestWorld(plugins, *positional, **named)

@@ -9,7 +9,7 @@ from partition.versions.compatibility.values import GroupValues
 
 def verdict_of(store: Store, running: PluginTable, new: PluginTable) -> Verdict:
     """Return what a scan of the store finds."""
-    scan, values = Scan(declarations_of(running), new, store.counts()), GroupValues(store)
+    scan, values = Scan(declarations_of(running), new, store.counts()), GroupValues(store, running)
     values.close()
     scan.test(values.all(scan.scope))
     return scan.verdict()

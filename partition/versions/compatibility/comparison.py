@@ -204,17 +204,21 @@ class _Shapes:
         place = replace(place, owner=new.name, schema=0 if place.new else place.schema)
         filled = {new.slots[name].name: slot for name, slot in old.declared.items() if name in new.slots}
         added = {name: slot for name, slot in new.declared.items() if name not in filled}
+        one_way = {slot.name for name, slot in old.slots.items() if slot.is_one_way and name in added}
         for stored, slot in old.slots.items():
             here = replace(place, member=stored)
             if not slot.name:
                 continue
-            if stored not in new.slots:
+            if stored not in new.slots and stored in one_way:
+                remedy = "first deploy a version whose `converted` has a function for the way back"
+                yield Difference(
+                    Effect.LOSES, here, f"{here} is not converted back", remedy, _holds(stored, "")
+                )
+            elif stored not in new.slots:
                 candidates = {name: each for name, each in added.items() if old.slots.get(name, each).name}
                 yield from self._removed(slot, candidates, here)
             elif slot.name in new.slots and new.slots[slot.name].name != new.slots[stored].name:
-                yield replace(
-                    _forgotten(slot, here), remedy="keep its migration, and do not use its old name"
-                )
+                yield _forgotten(slot, here)
             else:
                 yield from self._kept(slot, new.slots[stored], here)
         yield from self._added(old, new, filled, place)
@@ -256,7 +260,8 @@ class _Shapes:
             )
             yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
         if not new.name:
-            yield Difference(Effect.MIGRATES, place, f"{place} is dropped", removed=old.shape)
+            effect = Effect.MIGRATES if place.schema else Effect.DROPS  # see `KindScan.dropped_fields`
+            yield Difference(effect, place, f"{place} is dropped", "", _holds(stored, ""), old.shape)
             return
         if new.name not in (stored, old.name):
             change = f"{place} is renamed to {new.name}, which has a value too"
@@ -389,7 +394,6 @@ def _forgotten(slot: Slot, place: Place) -> Difference:
         Effect.LOSES,
         place,
         f"{place} is no longer read as {slot.name}",
-        place.migration(f'renamed={{"{place.member}": "{slot.name}"}}')
-        + ", and keep that in all later versions",
+        "restore its line of plugin.migrate, keep that in all later versions, and do not reuse the old name",
         _holds(place.member, ""),
     )

@@ -52,7 +52,7 @@ MAX_STORED_BYTES: Final = OBJECT_BYTES // 2
 class Declared(Struct, frozen=True, omit_defaults=True):
     """A kind's fields, a handler's arguments, or what clients receive, as the slots of a record.
 
-    * `schema`, `transients`: those of a kind. `steps` describes its declared migrations, by schema.
+    * `schema`, `transients`, `sensitive`: those of a kind. `steps` describes its declared migrations.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -68,6 +68,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     retired: dict[str, Shape] | None = {}
     is_running: bool = True
     steps: dict[int, str] = {}
+    sensitive: tuple[str, ...] = ()
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -142,7 +143,7 @@ def declarations_of(table: PluginTable) -> Declarations:
         table.user_kind,
         tuple(table.type_migrations),
         tuple(table.plugins),
-        tuple(name for name, forms in table.former_forms.items() if forms.uses_lent or forms.restores_names),
+        tuple(name for name, forms in table.former_forms.items() if forms.used or forms.restores_names),
     )
 
 
@@ -163,7 +164,13 @@ class _Describer:
         dropped = {path: Slot("", ANY) for step in steps.values() for path in step.dropped if "." not in path}
         shape = Shape("record", kind.cls.__name__, slots=dropped | self._fields(kind.fields.values()))
         described = {to: f"{step.moved} {step.dropped} {step.converts}" for to, step in steps.items()}
-        return Declared(self._plugin, shape, kind.schema, kind.transients, steps=described)
+        hidden = self._table.kinds.once_sensitive
+        sensitive = tuple(
+            name for name, each in kind.fields.items() if each.sensitive or (kind.name, name) in hidden
+        )
+        return Declared(
+            self._plugin, shape, kind.schema, kind.transients, steps=described, sensitive=sensitive
+        )
 
     def visible_fields(self, kind: Kind) -> Declared:
         entity = self._table.entities.get(kind.cls)
@@ -275,7 +282,7 @@ class _Describer:
     def _routed(self, slot: Slot, route: list[Step]) -> Slot:
         functions = [step.convert for step in route if step.convert]
         names = tuple(each.__name__ if is_built_in(each) else GAME_CODE for each in functions)
-        names += ("backwards",) if any(step.convert and step.is_lent for step in route) else ()
+        names += ("backwards",) if any(step.convert and step.lent for step in route) else ()
         return replace(slot, conversions=names, is_one_way=route[-1].is_one_way)
 
     def _slot(self, member: Member) -> Slot:

@@ -28,6 +28,8 @@ class Effect(Enum):
     """It ignores a member that it evidently expects under another name."""
     MIGRATES = auto()
     """It runs a migration, which may fail."""
+    DROPS = auto()
+    """A migration deletes them."""
     CONVERTS = auto()
     """It converts them in place, which misses those that have the new type too."""
     COLLIDES = auto()

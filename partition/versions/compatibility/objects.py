@@ -30,7 +30,7 @@ from partition.versions.compatibility.findings import (
     unmigrated_sentence,
 )
 from partition.versions.compatibility.resets import LiveValues, resets_of_image, resets_of_values
-from partition.versions.compatibility.shapes import dotted
+from partition.versions.compatibility.shapes import dotted, values_at
 
 MAX_COUNTED_OBJECTS: Final = 1_000
 """A larger kind is not read just to count the objects in which a field becomes invisible."""
@@ -67,6 +67,8 @@ class KindScan:
         self._has_type_migrations = bool(kind.translated) or any(
             each.shape.has_migrations for each in old.shape.declared.values()
         )
+        self._sensitive = {*old.sensitive, *new.sensitive}
+        self._drops = [each for each in differences if each.effect is Effect.DROPS]
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
         self.resets: dict[tuple[str, bool], ResetField] = {}
@@ -99,7 +101,7 @@ class KindScan:
         kind, noun = self._kind, f"{self._kind.name} object"
         before = after = None
         try:
-            if self._compared or kind.schema != self._old.schema:
+            if self._compared or self._drops or kind.schema != self._old.schema:
                 before, after = self._before(image), kind.read(image)
                 self._dropped |= (before.keys() & self._stored) - after.keys() - set(kind.transients)
             loaded = self._load(image)
@@ -118,6 +120,10 @@ class KindScan:
         changes = list(silent_changes(self._compared, before, after, self._forms))
         for text, place in {sentence(each, "which changes {}"): each.place for each in changes}.items():
             self._findings.add(text, noun, image.oid, f", in {dotted(place.old) or place.member}")
+        for change in {
+            each.change for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))
+        }:
+            self._findings.add(f"{change}, which deletes it from {{}}.", noun, image.oid, harms=False)
         if current is not None and not changes:
             self._compare_forms(image, current, loaded)
 
@@ -170,12 +176,13 @@ class KindScan:
         kind = self._kind
         possible = [each for each in self._compared if each.effect is not Effect.LIMITS]
         cause = cause_of_failure(possible, before, after) if after is not None else None
-        text = "The new version cannot read {}. To prevent that, add or correct a migration."
+        text = "The requested version cannot read {}. To prevent that, add or correct a migration."
         reason = str(error).partition("; raise the schema")[0][:MAX_DETAIL_CHARS]
         # A migration's exception can quote any field.
-        quoted = (each for each in kind.fields.values() if after is None or repr(each.name) in reason)
-        if any(each.sensitive for each in quoted):
-            reason = f"{type(error.__cause__ or error).__name__}, whose message may quote a sensitive field"
+        if error.__cause__ and self._sensitive:
+            reason = f"{reason.partition(' failed on ')[0]} raises {type(error.__cause__).__name__}"
+        elif any(repr(name) in reason or name not in kind.fields for name in self._sensitive):
+            reason = "the value is not shown, because it may be sensitive"
         text = sentence(cause, "which makes {} unreadable") if cause else text
         self._findings.add(text, f"{kind.name} object", image.oid, f": {reason}")
 
@@ -185,7 +192,7 @@ class KindScan:
         removed = {
             dotted((*each.place.new, each.place.member)): each.successors
             for each in self._differences
-            if each.removed and each.effect is not Effect.MIGRATES
+            if each.removed and each.effect in (Effect.HIDES, Effect.LOSES)
         }
         for path in sorted(removed if self._old.is_running else removed.keys() | self.invisible):
             if path.partition(".")[0] in (*kind.transients, *self._old.transients):

@@ -114,6 +114,13 @@ class WorkScan:
         running = {name for name, each in old.handlers.items() if each.is_running}
         self._removed = running - new.handlers.keys()
         self._differences = {name: each for name, each in differences.items() if each}
+        self._of_results = {
+            name: of_result
+            for name, each in differences.items()
+            if (of_result := [found for found in each if found.place.old[:1] == (RESULT,)])
+            and self._handlers[name].signature.result
+            and RESULT in old.handlers[name].shape.slots
+        }
         # A new plugin, or a rename with a mistyped old name, can leave work stranded that it should rescue.
         extended = {new.handlers[name].plugin for name in new.handlers.keys() - running}
         self._rechecked = extended & table.with_renames | set(table.plugins) - set(old.plugins)
@@ -126,10 +133,14 @@ class WorkScan:
     def test(self, kind: str, record: dict[str, Any], current: Mapping[str, Any]) -> None:
         """Test one of the `records_in` a system object of this kind, with its `current_arguments`."""
         noun, arguments = NOUNS[kind], record.get("arguments")
+        for text in set(self._problems_of_results(record)):
+            self._findings.add(text, noun, record.get("origin", 0))
         for name in _handlers_of(kind, record):
             oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
             if name in self._differences and arguments is not None and not is_client_call(name):
-                problems = set(self._problems(name, arguments, record))
+                problems = set(
+                    self._problems(name, {key: arguments[key] for key in arguments.keys() - {RESULT}})
+                )
                 if (
                     not problems
                     and name in current
@@ -158,45 +169,47 @@ class WorkScan:
             and not is_client_call(name)
         )
 
-    def _problems(self, name: str, arguments: dict[str, Any], record: dict[str, Any]) -> Iterator[str]:
-        """No message quotes an argument, because operators must not see those."""
-        handler, differences = self._handlers[name], self._differences[name]
-        signature, after = handler.signature, arguments
-        awaited = self._old[name].shape.slots.get(RESULT)
+    def _problems(self, name: str, values: dict[str, Any]) -> Iterator[str]:
+        """Test a handler's arguments, or else its result. No message shows them to operators."""
+        handler, is_result = self._handlers[name], RESULT in values
+        differences = self._of_results[name] if is_result else self._differences[name]
+        signature, after = handler.signature, values
         try:
-            after = signature.translated(arguments)
-            signature.bind_internal(after, _NO_RESULT if awaited else None)
-        except ClientError:
-            cause = cause_of_failure(differences, arguments, after)
+            after = signature.translated(values)
+            if is_result:
+                signature.decode_result(values)
+            else:
+                signature.bind_internal(after, _NO_RESULT if RESULT in self._old[name].shape.slots else None)
+        except (ClientError, ValueError):
+            cause = cause_of_failure(differences, values, after)
             yield (
                 sentence(cause, f"so {name} cannot run {{}}")
                 if cause
-                else f"{name} cannot read the arguments of {{}}. To prevent that, declare what is renamed or "
+                else f"{name} cannot read the values of {{}}. To prevent that, declare what is renamed or "
                 "dropped with plugin.migrate, let each conversion accept all old values, and give a default "
                 "to what holds a dropped enum member."
             )
             return
-        for each in silent_changes(
-            differences, arguments, after, self._table.former_forms.get(handler.plugin)
-        ):
+        for each in silent_changes(differences, values, after, self._table.former_forms.get(handler.plugin)):
             yield sentence(each, f"which changes {{}} of {name}")
-        if awaited is not None and awaited.shape != ANY:
-            yield from self._problems_of_result(name, record.get("parked"))
 
-    def _problems_of_result(self, name: str, parked: dict[str, Any] | None) -> Iterator[str]:
-        """Only a parked `then` has its result. Any other may yet get any value of the old type."""
-        signature = self._handlers[name].signature
-        possible: tuple[Effect, ...] = (*HARMFUL, Effect.CONVERTS)
-        if parked is not None and signature.result is not None:
-            try:
-                if not parked.get("error"):
-                    signature.decode_result(parked.get("value"))
-                possible = SILENT
-            except ValueError:
-                yield f"{name} cannot read the result of {{}}. To prevent that, add or correct a migration."
-        for each in self._differences[name]:
-            if each.place.old[:1] == (RESULT,) and each.effect in possible:
-                yield sentence(each, f"which may affect the results of {{}} that {name} awaits")
+    def _problems_of_results(self, record: dict[str, Any]) -> Iterator[str]:
+        """A result on its way does not name its `then`, so it is tested with each one that it resembles."""
+        is_on_its_way = record.get("op") == "result"
+        returned = record if is_on_its_way else record.get("parked") or {}
+        for name, differences in self._of_results.items():
+            if not (is_on_its_way or record.get("then") == name):
+                continue
+            shape, value = self._old[name].shape.slots[RESULT].shape, returned.get("value")
+            if isinstance(value, dict) and [*value] == [RESULT] and shape.resembles(value[RESULT]):
+                value = value[RESULT]
+            if shape == ANY and not record.get("parked"):
+                continue
+            if record.get("starts"):  # the old version is computing it
+                for each in (each for each in differences if each.effect in (*HARMFUL, Effect.CONVERTS)):
+                    yield sentence(each, f"which may affect what {name} gets from {{}}")
+            elif "value" in returned and not returned.get("error") and shape.resembles(value):
+                yield from self._problems(name, {RESULT: value})
 
     def _describe_removal(self, name: str) -> str:
         text = f"Removing {name.rpartition('/')[2]} leaves {{}} without a handler."

@@ -63,7 +63,8 @@ def compare_members(
         elif value in new.former:
             if value in old.members or new.former[value] != name:
                 gone = Shape("choice", name) if value in old.members else None
-                yield Difference(Effect.MIGRATES, here, f"{new} is migrated", removed=gone)
+                effect = Effect.MIGRATES if new.former[value] else Effect.DROPS
+                yield Difference(effect, here, f"{new}.{name} is no longer declared", "", holds, gone)
         elif value in old.members and name in names:
             moved[value] = name
         elif value in old.members or value.lower() not in spellings:  # else a name, which was never stored

@@ -210,10 +210,27 @@ class Scan:
             invisible=sorted(invisible, key=lambda field: field.kind),
             warnings=sorted(set(self._one_way_warnings())),
             client_breaks=list(dict.fromkeys(self._comparison.client_breaks)),
-            canary_impacts=list(self._work.canary_impacts()),
+            canary_impacts=[*self._work.canary_impacts(), *self._stalled_transactions()],
             has_new_migrations=bool(Counter(self._new.migrations) - Counter(self._old.migrations)),
             declarations=self._remembered().packed(),
         )
+
+    def _stalled_transactions(self) -> Iterator[Impact]:
+        """Yield the borrowed kinds whose copies groups of the two versions refuse; see `Copy.fits`."""
+        table = self._table
+        classes = {
+            each.borrowed for method in table.all_called().values() for each in method.signature.borrows
+        }
+        for name in {
+            name for cls in classes if cls for name in table.kinds.names_of(cls)
+        } & self._kinds.keys():
+            old, new = self._old.kinds[name], self._new.kinds[name]
+            slots = old.shape.slots
+            if old.schema != new.schema or any(
+                slots.get(key, each).shape != each.shape for key, each in new.shape.slots.items()
+            ):
+                text = f"Until all groups have this version, transactions may fail to borrow a {name}."
+                yield Impact(text, "kind", 1)
 
     def _one_way_warnings(self) -> Iterator[str]:
         for differences in (*self._comparison.kinds.values(), *self._comparison.handlers.values()):

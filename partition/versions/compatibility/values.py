@@ -119,7 +119,7 @@ class GroupValues:
 
     def _continuations(self) -> Iterator[Item]:
         for work in list(self._in_memory()) if Continuation.KIND in self._scope.kinds else ():
-            record = {"origin": work.oid, "then": work.then, "arguments": work.arguments}
+            record = {"origin": work.oid, "then": work.then, "arguments": work.arguments, "starts": 1}
             yield Item(Image(0, Continuation.KIND, 1, _pack(record)))
 
     def _item(self, image: Image) -> Item:

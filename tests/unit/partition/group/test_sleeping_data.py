@@ -223,7 +223,8 @@ def test_values_of_sleeping_entities_that_no_longer_fit_are_reported_once() -> N
 
 def test_the_check_reads_the_transient_fields_of_sleeping_objects() -> None:
     kinds = ["daily", "player", "tree"]
-    items = GroupValues(group_of(asleep(FEW)).store).all(Scope(dict.fromkeys(kinds), frozenset(kinds)))
+    group = group_of(asleep(FEW))
+    items = GroupValues(group.store, group.plugins).all(Scope(dict.fromkeys(kinds), frozenset(kinds)))
     assert sorted(item.image.kind for item in items if item.live) == sorted(kinds * FEW)
 
 

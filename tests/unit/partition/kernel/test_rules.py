@@ -430,7 +430,7 @@ def assemble_once() -> Iterator[None]:
     table = assemble([game.plugin])
     outline = outline_of(table)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("partition.testing.deployment.assemble", lambda plugins, newer, is_test: table)
+        patch.setattr("partition.testing.deployment.assemble", lambda plugins, newer, **_: table)
         for module in ("testing.updates", "versions.impact.assess"):
             patch.setattr(f"partition.{module}.outline_of", lambda *_: outline)
         yield

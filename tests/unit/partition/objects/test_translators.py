@@ -93,7 +93,8 @@ def test_a_counter_adds_merged_members_up(world, ann):
 
 
 def test_a_dropped_member_leaves_maps_and_fields_but_clients_cannot_send_it(world, ann):
-    update(world, game(members="WOOD", lines="plugin.migrate(Item, dropped=['GOLD'])"))
+    said = update(world, game(members="WOOD", lines="plugin.migrate(Item, dropped=['GOLD'])"))
+    assert "Item.GOLD is no longer declared, which deletes it from 1 player object" in said
     assert [world.fields(ann)[name] for name in ("bag", "favorite", "worn")] == [{"wood": 1}, "wood", None]
     assert ann.call("game.fill", item="gold")["error"] == "bad_argument"
 
@@ -142,3 +143,26 @@ def test_a_timer_is_parked_rather_than_losing_a_field_that_was_renamed_without_a
 def test_a_wrong_declaration_is_refused_with_its_line(world, arguments, problem):
     message = refusal(world, game(lines=f"plugin.migrate({arguments})"), allow_harm=True)
     assert problem in message and "game.py:" in message
+
+
+def test_reading_an_old_form_with_invisible_keys_changes_nothing():
+    guard = """
+    @plugin.guard("cards")
+    def has_cards(ctx, me: Player): assert me.cards
+    @plugin.method("game.look", guard="cards")
+    def look(ctx, me: Player): ...
+    """
+    world = TestWorld([version(game("xp: int = 0; wins: int = 0; seen: bool = False")).plugin])
+    ann = world.login("ann")
+    ann.call("game.fill")
+    update(world, game("level: int = 0; wins: int = 0", lines=TO_LEVEL), guard)
+    assert ann.call("game.look")["status"] == 0
+
+
+def test_a_kind_converts_the_items_of_a_field_and_rolls_them_back(world, ann):
+    line = "plugin.migrate(Player, to=2, converted={'bag.*': (lambda n: n * 10, lambda n: n // 10)})"
+    update(world, game(lines=line).replace("user=True", "user=True, schema=2"))
+    ann.call("game.fill")
+    assert ann.shared()["bag"] == {"wood": 13, "gold": 20}
+    update(world, game(), rollback=True)
+    assert ann.shared()["bag"] == {"wood": 1, "gold": 2}

@@ -155,3 +155,13 @@ def test_a_rollback_cancels_a_scan(worker, monkeypatch):
     worker.ask_once(CHECK, NARROWED)
     assert "in progress" in worker.ask_once(CHECK, "", "rollback").error
     assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
+
+
+def test_a_later_rollback_keeps_the_migrations_of_an_earlier_one(worker):
+    worker.ask(SWITCH, RENAMED)
+    worker.ann.call("mine.dig", ore="coin")
+    for change in ("", "rollback"), (GAME + "# a fix", "reload"), ("", "rollback"):
+        assert not worker.ask(SWITCH, *change).error
+    assert worker.world.fields(worker.ann)["ore"] == "gold"
+    worker.ask(SWITCH, RENAMED + "# a fix")
+    assert len(worker.versions.current.plugin_set.digests) == 2

@@ -54,7 +54,7 @@ def parse_change(arguments: dict[str, Any]) -> PluginChange:
 
 
 def plan_of(manager: VersionManager, change: PluginChange, store: Store, **options: Any) -> PlannedChange:
-    with closing(GroupValues(store)) as values:
+    with closing(GroupValues(store, manager.current.table)) as values:
         return manager.plan(
             change, manager.plan_input(store), lambda scope: [[*values.all(scope)]], **options
         )

@@ -90,7 +90,7 @@ VALUES, DIRECT = "field nested argument result", "field argument"
 
 EDITS = {
     "add a member": (NAMES, enum("StrEnum", "WOOD GOLD RUBY", "RUBY"), WORKS, STOPS, KEYS),
-    "remove an unused member": (enum("StrEnum", "WOOD GOLD RUBY", "GOLD"), NAMES, WORKS, WORKS, DIRECT),
+    "remove an unused member": (enum("StrEnum", "WOOD GOLD RUBY", "GOLD"), NAMES, WORKS, WORKS, KEYS),
     "reorder names": (NAMES, enum("StrEnum", "GOLD WOOD", "GOLD"), WORKS, WORKS, KEYS),
     "rename a member": (NAMES, NEW_NAME, STOPS, STOPS, KEYS),
     "rename a member, declared": (NAMES, declared(NEW_NAME, TO_COIN), WORKS, WORKS, KEYS),

@@ -101,7 +101,7 @@ def test_an_earlier_migration_is_tested_again_while_objects_await_it():
 
 def test_no_message_quotes_a_sensitive_value():
     world = played(with_field("key: str = sensitive('hunter2')"))
-    message = refusal(world, with_field("key: int = sensitive(0)"))
+    message = refusal(world, with_field("key: int = 0"))
     assert "Player.key changes from str to int" in message and "hunter2" not in message
 
 
