@@ -27,6 +27,7 @@ from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable, Unsupported
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.callbacks.effects import Background
 from partition.callbacks.fixed_options import refuse_changed_options, remember_options
@@ -57,13 +58,17 @@ CHECK_KEPT_S = 1_800.0
 log = telemetry.get_logger(__name__)
 
 
-class _Check(Struct, frozen=True):
+class _Check(Struct):
     """A change that this worker has checked as the primary, and has watched the writes for ever since."""
 
     change: PluginChange
     plan: PlannedChange
     scan: LiveScan
     expiry: asyncio.TimerHandle
+    preloaded: LoadedPlugins | None = None
+    """Kept for the switch, because transactions wait from the first group's switch until the last one's."""
+    beside: tuple[PluginPackage, ...] = ()
+    """The running imports at that time. Losing the primary's role can replace them."""
 
 
 class PluginCommands:
@@ -203,6 +208,7 @@ class PluginCommands:
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=False)
             check.scan.conclude(plan, request.accepted)
+            check.preloaded, check.beside = new, self._versions.current.packages
         self._unload_timer = self._loop.call_later(PRELOAD_KEPT_S, self._unload)
         return plan
 
@@ -210,7 +216,10 @@ class PluginCommands:
         # An announcement only lets the running version read more, and leaves the check for the switch.
         check = None if change.action == "announce" else await self._checked(change)
         plan = check.plan if check else await self._untested_plan(change)
-        new = await self._import(plan)
+        if check and check.preloaded and check.beside == self._versions.current.packages:
+            new, self._imported = check.preloaded, plan.plugin_set.digests
+        else:
+            new = await self._import(plan)
         await self._read_indexes(new.table.kinds, self._memory)
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
@@ -237,6 +246,8 @@ class PluginCommands:
 
     def _unload(self) -> None:
         """Free the versions that the group does not use."""
+        if self._check and self._check.plan.plugin_set.digests - self._versions.current.plugin_set.digests:
+            self._check.preloaded = None
         self._versions.drop_unused()
         if self._imported:
             free_unloaded_plugins()
@@ -306,7 +317,7 @@ class PluginCommands:
         if self._running is None:
             self._forget_check()
         elif self._check is not None:
-            self._check = replace(self._check, expiry=self._loop.call_later(CHECK_KEPT_S, self._expire_check))
+            self._check.expiry = self._loop.call_later(CHECK_KEPT_S, self._expire_check)
 
     def _forget_check(self) -> None:
         if self._check is not None:
