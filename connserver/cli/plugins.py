@@ -381,9 +381,7 @@ def _rollout_progress() -> Iterator[Callable[[str], None]]:
     from connserver.cluster.admin_api.plugins import STILL_CHECKING
 
     def log_scan(step: str) -> None:
-        if (
-            STILL_CHECKING in step
-        ):  # it can take minutes, during which `deploy` or a script would seem to hang
+        if STILL_CHECKING in step:  # otherwise `deploy` or a script would seem to hang for minutes
             echo(step, err=True)
 
     try:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from connserver.cluster.admin_api.plugins import ALL_HARM
 from connserver.errors import PluginLoadError
 from connserver.limits import STALLED_LOAN_S
-from connserver.plugin.impacts import totals
+from connserver.plugin.impacts import MAX_AFFECTED, Impact, totals
 from connserver.plugin.reset_fields import distinct
 from partition.callbacks.plugin_table import PluginTable
 from partition.versions.compatibility.findings import with_names
@@ -110,12 +110,10 @@ class LiveScan:
             return plan
         self._scan.test(items)
         early, late = plan.verdict, self._scan.findings()
-        known = {(each.text, each.noun): set(each.affected) for each in early.impacts}
-        added = [  # an object that was written again has been counted already
-            replace(each, count=len(set(each.affected) - known.get((each.text, each.noun), set())))
-            if each.affected or (each.text, each.noun) in known
-            else each
-            for each in (with_names(impact, [self.values.store]) for impact in late.impacts)
+        known = {(each.text, each.noun): each for each in early.impacts}
+        added = [
+            _uncounted(with_names(each, [self.values.store]), known.get((each.text, each.noun)))
+            for each in late.impacts
         ]
         verdict = replace(
             early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets)
@@ -130,3 +128,14 @@ class LiveScan:
                 f"repeat it with --allow-harm. {' '.join(refused)}"
             )
         return replace(plan, verdict=verdict)
+
+
+def _uncounted(late: Impact, early: Impact | None) -> Impact:
+    """Count each object once, however often it was written. Beyond those that are listed, that is unknown."""
+    if early is None:
+        return replace(
+            late, count=len(late.affected) or late.count, is_partial=len(late.affected) == MAX_AFFECTED
+        )
+    if len(early.affected) == MAX_AFFECTED:
+        return replace(late, count=0, is_partial=True)
+    return replace(late, count=len(set(late.affected) - set(early.affected)))
