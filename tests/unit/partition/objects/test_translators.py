@@ -13,7 +13,10 @@ def game(card="xp: int = 0", members="WOOD GOLD", lines=""):
 Item = StrEnum("Item", "{members}")
 @dataclass
 class Card: {card}
-@plugin.kind("player", user=True, index=["favorite"])
+@plugin.kind("lot", index=["favorite"])
+class Lot(Object):
+    favorite: Item = Item.WOOD
+@plugin.kind("player", user=True)
 class Player(Object):
     cards: list[Card] = shared([])
     bag: Counter[Item] = shared(Counter())
@@ -24,9 +27,10 @@ def fill(ctx, me: Player, item: Item = Item.WOOD):
     me.cards.append(Card(7))
     me.bag.update([Item.WOOD, item, item])
     me.favorite = me.worn = item
+    ctx.objects.create(Lot, near=me, favorite=item)
 @plugin.method("game.count")
 def count(ctx, me: Player, item: Item):
-    return len(list(ctx.objects.query(Player, order_by="favorite", where={{"favorite": item}})))
+    return len(list(ctx.objects.query(Lot, order_by="favorite", where={{"favorite": item}})))
 @plugin.method("game.steal")
 def steal(ctx, me: Player, victim: Player):
     me.cards.append(victim.cards.pop())

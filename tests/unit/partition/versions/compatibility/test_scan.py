@@ -108,3 +108,19 @@ def test_no_message_quotes_a_sensitive_value():
 def test_a_declared_rename_is_reported_for_what_clients_receive():
     said = update(played(), GAME.replace("xp:", "level:"), "plugin.migrate(Card, renamed={'xp': 'level'})")
     assert "misread the kind player, because Card.xp" in said and "the reply of game.buy" in said
+
+
+def test_an_input_that_runs_just_before_the_switch_is_tested():
+    room = """
+    @plugin.room("table")
+    class Table(RoomObject):
+        finish: dict[str, Finish] = shared({}, fast=True)
+        @method("table.polish", fast=True)
+        def polish(self, ctx, member: Member): self.finish["top"] = Finish("foil")
+        @every(hz=1)
+        def tick(self, ctx): ...
+    """
+    world = TestWorld([version(GAME, room).plugin])
+    ann = world.login("ann")
+    ann.input("table.polish", room=ann.join("table"))
+    assert "the current values of finish do not fit" in refusal(world, WITHOUT_FOIL, room)
