@@ -52,7 +52,8 @@ OPERATIONS: Final = {Waiter.KIND: "operation", OUTBOX_MESSAGE: "body"}
 """The fields that hold a packed operation."""
 
 _NO_RESULT: Final = Result(None)
-_GAME_VALUES: Final = frozenset({"arguments", "fields", "value", "message"})
+NESTED: Final = frozenset({"call", "result", "timers", "loan", "progress", "awaited", "job"})
+"""The fields that lead to further records. Other maps are not searched, because players can fill them."""
 
 
 def records_in(image: Image) -> Iterator[dict[str, Any]]:
@@ -67,7 +68,7 @@ def records_in(image: Image) -> Iterator[dict[str, Any]]:
     while pending:
         if isinstance(value := pending.pop(), dict):
             yield value
-            pending += (each for name, each in value.items() if name not in _GAME_VALUES)
+            pending += (each for name, each in value.items() if name in NESTED)
         elif isinstance(value, list):
             pending += value
 
