@@ -142,6 +142,7 @@ class PluginCommands:
 
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
+        self._expire_check()  # of its time as the primary, which would keep the old version in memory
         plugin_set, code = self._versions.stored_plugin_set(store)
         self._start(self._load(plugin_set, code))
 
@@ -317,6 +318,7 @@ class PluginCommands:
         if self._running is None:
             self._forget_check()
         elif self._check is not None:
+            self._check.expiry.cancel()
             self._check.expiry = self._loop.call_later(CHECK_KEPT_S, self._expire_check)
 
     def _forget_check(self) -> None:
