@@ -42,13 +42,24 @@ class Object:
             tree.notes.append(f"planted by {me.named}")
     """
 
-    __slots__ = ("__dict__", "_baselines", "_cached", "_decoded", "_draft", "_invisible", "_named", "_oid")
+    __slots__ = (
+        "__dict__",
+        "_baselines",
+        "_cached",
+        "_cs_is_current",
+        "_decoded",
+        "_draft",
+        "_invisible",
+        "_named",
+        "_oid",
+    )
 
     _oid: int
     _named: str
     _draft: Any  # its state in the running transaction, see `partition.objects.drafts`; or None
     _baselines: dict[str, Any]  # of the lists and maps that were used, see `partition.objects.baselines`
     _cached: dict[str, Any]  # its cached properties between transactions; only if its kind has any
+    _cs_is_current: bool  # set once `Kind.is_current` has found that no migration changes its image
     _decoded: dict[str, Any]  # see `partition.objects.decoded_fields`; only if its kind has codecs
     _invisible: Any  # stored data that the kind does not declare, see `partition.objects.invisible`; or None
 

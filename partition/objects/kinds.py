@@ -382,11 +382,13 @@ class Kind(Struct, eq=False):
                 fields[field.name] = field.translated(fields[field.name])
         return fields
 
-    def is_current(self, image: Image) -> bool:
-        """Whether no migration changes a readable image."""
-        return (image.kind, image.schema) == (self.name, self.schema) and (
-            not self.translated or _pack(self.read(image)) == _pack(read_fields(image, self.stored))
-        )
+    def is_current(self, image: Image, live: Object) -> bool:
+        """Whether no migration changes the image of a live object. Once that holds, it always does."""
+        if (image.kind, image.schema) != (self.name, self.schema):
+            return False
+        if self.translated and not getattr(live, "_cs_is_current", False):
+            live._cs_is_current = _pack(self.read(image)) == _pack(read_fields(image, self.stored))
+        return not self.translated or live._cs_is_current
 
     def load(self, image: Image) -> Object:
         """Build the live object for an image. Raises PluginLoadError if its fields do not fit the kind."""

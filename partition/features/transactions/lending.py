@@ -50,7 +50,7 @@ class Lending:
         """Return the size of an object's copy. Raises ValueError if a migration has made it too large."""
         image = self._store.image(live._oid)
         assert image is not None and image.data is not None
-        data = image.data if kind.is_current(image) else kind.pack(live)
+        data = image.data if kind.is_current(image, live) else kind.pack(live)
         return len(data) + len(pack_transients(kind, live))
 
     def lend(self, live: Object, kind: Kind, borrow: Borrow) -> Copy:
@@ -58,7 +58,7 @@ class Lending:
         body, call = live._oid, borrow.call
         image = self._store.image(body)
         assert image is not None and image.data is not None
-        is_outdated = not kind.is_current(image) or not is_whole(image.data)
+        is_outdated = not kind.is_current(image, live) or not is_whole(image.data)
         if is_outdated and live.oid != call.target:
             # Edits refer to the stored form, so that must be the one which the handler sees.
             image = Image(body, kind.name, kind.schema, kind.pack(live))
@@ -98,7 +98,7 @@ class Lending:
                 if edits is None:
                     transaction.delete(body)
                     return transaction.finish()
-                is_current = kind is not None and kind.is_current(image) and unconverted is None
+                is_current = live and kind and kind.is_current(image, live) and unconverted is None
                 if live and kind and is_current and not _has_invisible_members(live):
                     _edit(live, kind, edits)
                     if images := transaction.finish():  # which ignores a mere change from 1 to 1.0
