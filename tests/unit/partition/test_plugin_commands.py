@@ -11,7 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from connserver.cluster.activity_page import ActivityWriter
-from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange, PreloadPluginChange
+from connserver.cluster.admin_api.plugins import (
+    STILL_CHECKING,
+    ChangePlugin,
+    CheckPluginChange,
+    PreloadPluginChange,
+)
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
@@ -101,6 +106,12 @@ class Primary:
             except Exception as error:
                 reply.set_exception(error)
 
+        def on_reply(message: AdminReply) -> None:
+            if STILL_CHECKING in message.error:  # a command asks again
+                loop.call_soon(commands.execute, request)
+            else:
+                reply.set_result(message)
+
         active = Mock(
             primary=Mock(group=self.group, run_command=run_command), use=lambda new: self.group.use(new.table)
         )
@@ -109,7 +120,7 @@ class Primary:
             self.versions,
             backup=lambda: Mock(store=self.group.store),
             active=lambda: active,
-            reply=reply.set_result,
+            reply=on_reply,
             refused=Mock(),
             changed=Mock(),
             memory=self.memory,
