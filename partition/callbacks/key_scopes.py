@@ -24,7 +24,9 @@ def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: F
     """Raise PluginLoadError if a scope appears that was not declared, and another is or has been dropped."""
     dropped, ledgers = set(in_use) - _key_scopes(new), remembered_ledgers(remembered)
     for route in new.https.values():
-        abandoned = sorted(dropped - ledgers.get(route.key_scope, Ledger()).peers)
+        # Two routes are unrelated once either was accepted after the other, so a rollback can swap them.
+        later = {scope for scope, ledger in ledgers.items() if route.key_scope in ledger.peers}
+        abandoned = sorted(dropped - later - ledgers.get(route.key_scope, Ledger()).peers)
         if abandoned and route.run.payment and not route.declares_scope:
             previous = " or ".join(f'key_scope="{scope}"' for scope in abandoned)
             route.run.source.refuse(

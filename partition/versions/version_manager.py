@@ -310,12 +310,10 @@ class VersionManager:
         plan, running = self.untested_plan(change, group.plugin_set, group.code), self.current
         old = declarations_of(running.table).with_history(Declarations.unpack(group.plugin_set.declarations))
         plan = replace(plan, old=old)
-        # Moved routes must not block a rollback: the previous version cannot be edited, and finds its keys.
-        stored = replace(group.stored, key_scopes=()) if change.action == "rollback" else group.stored
         while True:
             with self._lock:
                 copies = self._loader.staged(plan.plugin_set, plan.code)
-                request = self._load_request(plan, copies, stored, spare)
+                request = self._load_request(plan, copies, group.stored, spare)
             with dry_run.separate_process() as exchange:
                 run = dry_run.DryRun(exchange, copies)
                 loaded = run.load(request)

@@ -652,14 +652,16 @@ def test_a_change_names_room_kinds_whose_empty_rooms_it_deletes_sooner(world: Wo
 
 
 @pytest.mark.slow
-def test_a_reload_cannot_abandon_idempotency_keys_but_a_rollback_can(world: World, tmp_path: Path) -> None:
+def test_neither_a_reload_nor_a_rollback_abandons_idempotency_keys(world: World, tmp_path: Path) -> None:
     def with_route(arguments: str) -> Path:
         route = f"@plugin.http('POST', {arguments}, key=str)\ndef pay(ctx: Context, r: HttpRequest): ..."
         code = f"{pets(1)}\nfrom connserver import HttpRequest\n{route}\n"
         return plugin_folder(tmp_path / "pets", "pets", code)
 
+    world.change("reload", "pets", with_route("'/old'"))
     world.change("reload", "pets", with_route("'/pay'"))
     world.system_objects.put(OID, StoredAnswer(1, 0.0))
+    assert 'add key_scope="POST /pay"' in world.refused("rollback", "pets")
     assert 'add key_scope="POST /pay"' in world.refused("reload", "pets", with_route("'/new'"))
     world.change("reload", "pets", with_route("'/new', key_scope='/new'"))
     assert world.change("rollback", "pets")["paths"] == ["POST /pay"]
