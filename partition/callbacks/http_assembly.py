@@ -15,7 +15,7 @@ from connserver.plugin.rooms import RoomObject
 from connserver.protocol.model import is_text
 from connserver.protocol.objects import Object
 from partition.callbacks.arguments import Signature
-from partition.callbacks.http_input import MissingField, WatchedRequest
+from partition.callbacks.http_input import MissingField, TrackedRequest, WatchedRequest
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable
 from partition.callbacks.signatures import read_http_signature
@@ -76,14 +76,14 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
     )
 
 
-def _selector(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dict[str, str | bool]]:
+def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], dict[str, str | bool]]:
     """Build the function that extracts `{key, header, name}` from a request, omitting what is absent.
 
     `key` or `header` identifies the request, and `name` is the name of its target object.
     """
     logged_at = -inf
 
-    def select(ctx: Context, selector: Selector, role: str, request: HttpRequest) -> str:
+    def select(ctx: Context, selector: Selector, role: str, request: TrackedRequest) -> str:
         nonlocal logged_at
         watched = WatchedRequest.of(request)
         try:
@@ -97,6 +97,7 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dic
                 ctx.log.warning(text, traceback="".join(traceback.format_exception(error, limit=-3)))
             problem = f"has no {error}" if isinstance(error, MissingField) else "has an invalid value"
             raise ClientError("bad_argument", f"the request {problem}") from None
+        request.verified.update(watched.verified)
         if (identifier := _identifier(value)) is not None:
             return identifier
         if isinstance(value, str) or watched.contains(value):
@@ -107,7 +108,7 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dic
             raise ClientError("bad_argument", f"{what} must be a number or a non-empty string")
         raise TypeError(f"{declared.name}: `{role}` must return a string or a number, not {value!r}")
 
-    def choose(ctx: Context, request: HttpRequest) -> dict[str, str | bool]:
+    def choose(ctx: Context, request: TrackedRequest) -> dict[str, str | bool]:
         choice: dict[str, str | bool] = {}
         if declared.key is not None:
             choice["key"] = select(ctx, declared.key, "key", request)

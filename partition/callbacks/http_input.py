@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
 from connserver.plugin.http import HttpRequest
@@ -39,8 +40,21 @@ class _Fields(dict[str, Any]):
         return value
 
 
+class TrackedRequest(HttpRequest):
+    """A request that records whether the plugin has verified its signature."""
+
+    @cached_property
+    def verified(self) -> set[str]:
+        """The headers in which `verify_hmac` has found a valid signature."""
+        return set()
+
+    def verify_hmac(self, key: str | bytes, header: str, **options: Any) -> None:
+        super().verify_hmac(key, header, **options)
+        self.verified.add(header)
+
+
 @dataclass(frozen=True, slots=True)
-class WatchedRequest(HttpRequest):
+class WatchedRequest(TrackedRequest):
     """A request that records what is read from it. `reads`: (value, whether it is from the JSON body)."""
 
     reads: list[tuple[Any, bool]] = field(default_factory=list, hash=False, repr=False)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
-from connserver.plugin.http import KEY_HEADER, HttpRequest, HttpResponse, path_of
+from connserver.plugin.http import KEY_HEADER, HttpResponse, path_of
 from connserver.protocol.ids import named_id, object_id, partition_of
 from connserver.protocol.model import Message, pack
 from connserver.protocol.names import user_name_problem
@@ -26,6 +26,7 @@ from partition.callbacks import policies
 from partition.callbacks.context_objects import id_of_named
 from partition.callbacks.dispatch import missing_role
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.http_input import TrackedRequest
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import HttpRoute
@@ -90,12 +91,13 @@ class HttpRequests:
     def request(self, source: RequestSource, body: bytes) -> None:
         """Answer a request, or redirect it to the group that does."""
         http_call, send = _read(body), self._group.reply_sender.send
+        sent = TrackedRequest(http_call.method, http_call.target, http_call.headers, http_call.body)
         try:
             route = self._route(http_call)
             if isinstance(route, HttpResponse):
                 send(source, pack({"msg": HTTP, "status": 0, **route.to_message()}))
                 return
-            key, target = self._choose(http_call, route, source)
+            key, target = self._choose(http_call, sent, route, source)
         except ClientError as error:
             send(source, refusal(error))
             return
@@ -115,10 +117,8 @@ class HttpRequests:
                     raise ClientError("conflict", OTHER_CONTENT)
                 if self._join_earlier(slot, source):
                     return
-                if route is not None and route.run.payment and not route.is_users:
-                    path = f"{http_call.method} {path_of(http_call.target)}"
-                    self._steps.track(request, Payment(path, key.text.removeprefix("key "), target.name))
                 if self._steps.resume(request):
+                    self._track(request, route, sent, key, target)
                     return
                 if (
                     caller.user or key.kept_s != PLUGIN_KEY_RETENTION_S
@@ -128,12 +128,24 @@ class HttpRequests:
             except ClientError as error:
                 send(source, refusal(error))
                 return
+            self._track(request, route, sent, key, target)
             try:
-                outcome = self._run(http_call, route, target, caller)
+                outcome = self._run(http_call, sent, route, target, caller)
             except RequestMustWait:
                 self._steps.withdraw(request, caller)
                 raise
             self._group.outcomes.apply(outcome, caller, request)
+
+    def _track(
+        self, request: PendingRequest, route: HttpRoute | None, sent: TrackedRequest, key: Key, target: Target
+    ) -> None:
+        """Follow a request that may deliver goods. A GET without `key` is only a lookup."""
+        if route is not None and not route.is_users and (route.run.payment or sent.method != "GET"):
+            path, key_text = (
+                f"{sent.method} {sent.path}",
+                key.text.partition(" ")[2] if request.has_key else "",
+            )
+            self._steps.track(request, Payment(path, key_text, target.name, route.run, sent.verified))
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
         try:
@@ -167,7 +179,7 @@ class HttpRequests:
         return route
 
     def _choose(
-        self, http_call: HttpCall, route: HttpRoute | None, source: RequestSource
+        self, http_call: HttpCall, sent: TrackedRequest, route: HttpRoute | None, source: RequestSource
     ) -> tuple[Key, Target]:
         """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
         group, selection = self._group, dict[str, Any]()
@@ -175,7 +187,7 @@ class HttpRequests:
             choice = Invocation(
                 policies.HTTP_CHOICE, route.choose, None, SYSTEM_CALLER, partition=group.first_partition
             )
-            choice.positional = [_plugin_request(http_call)]
+            choice.positional = [sent]
             outcome = group.executor.execute_now(choice)
             if outcome.error is not None:
                 raise outcome.error
@@ -243,12 +255,19 @@ class HttpRequests:
             raise error
         return caller
 
-    def _run(self, http_call: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
+    def _run(
+        self,
+        http_call: HttpCall,
+        sent: TrackedRequest,
+        route: HttpRoute | None,
+        target: Target,
+        caller: Caller,
+    ) -> Outcome:
         dispatcher, executor = self._group.dispatcher, self._group.executor
         if route is None:
             return call_user_method(executor, http_call.call, http_call.arguments, caller, self._group.now)
         invocation = Invocation(policies.HTTP_ROUTE, route.run, target.me, caller, partition=target.partition)
-        invocation.positional = [_plugin_request(http_call)]
+        invocation.positional = [sent]
         invocation.named = target.name if route.run.create else ""
         outcome = executor.execute_now(invocation)
         if target.me is not None and not route.run.create:
@@ -271,7 +290,3 @@ def _content_of(http_call: HttpCall) -> int:
     sent = json.dumps(http_call.arguments, sort_keys=True).encode() if http_call.call else http_call.body
     sent += http_call.target.encode()
     return int.from_bytes(blake2b(sent, digest_size=7).digest(), "big")
-
-
-def _plugin_request(http_call: HttpCall) -> HttpRequest:
-    return HttpRequest(http_call.method, http_call.target, http_call.headers, http_call.body)

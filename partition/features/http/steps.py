@@ -19,6 +19,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
+from partition.callbacks.plugin_table import Method
 from partition.features.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
 from partition.features.http.budgets import HttpBudgets
 from partition.features.http.progress import Awaited, Progress
@@ -35,13 +36,16 @@ log = telemetry.RateLimited(telemetry.get_logger(__name__), burst=1_000)
 
 
 class Payment(NamedTuple):
-    """Identifies a webhook with a `key`, so that an operator can find it at the provider. `name` is its
-    object.
+    """Identifies a webhook, so that an operator can find it at the provider.
+
+    `name` is its object. `verified` is that of its `TrackedRequest`, to which the handler can still add.
     """
 
     route: str
     key: str
     name: str
+    handler: Method
+    verified: set[str]
 
 
 class HttpSteps:
@@ -57,7 +61,7 @@ class HttpSteps:
         group.calls.keyed_result.connect(self._record_result)
 
     def track(self, request: PendingRequest, payment: Payment) -> None:
-        """Log this webhook if it fails because an object does not exist, since a refund may be due."""
+        """Report this webhook if it fails because an object does not exist, since a refund may be due."""
         self._payments[slot_of_request(request)] = payment
 
     def withdraw(self, request: PendingRequest, caller: Caller) -> None:
@@ -108,8 +112,7 @@ class HttpSteps:
         is_failure = outcome.error is not None or is_error_response(outcome.result)
         payment = self._payments.pop(slot_of_request(request), None)
         if payment is not None and outcome.error is not None and outcome.error.error == "not_found":
-            # Not an incident: unless `on` or `key` verifies a signature, anybody can cause this.
-            log.warning("payment.undelivered", **payment._asdict(), reason=outcome.error.reason)
+            self._report_undelivered(payment, outcome.error.reason)
         is_resumable = False
         if request.has_key and is_failure:
             is_resumable = self._suspend(outcome, request, stored, body)
@@ -123,6 +126,16 @@ class HttpSteps:
             self._users.failed(caller, request, is_resumable=is_resumable)
         elif caller.user:
             self._users.succeeded(caller)
+
+    def _report_undelivered(self, payment: Payment, reason: str) -> None:
+        route, key, name, handler, verified = payment
+        if handler.payment:
+            log.warning("payment.undelivered", route=route, key=key, name=name, reason=reason)
+        if verified:  # without a signature, anybody could raise the alert
+            what = f"the signed webhook {route}" + (f" with the key {key!r}" if key else "")
+            remedy = "refund it, or have the provider send it again once the player exists"
+            error = LookupError(f"{what} was not delivered: {reason}; {remedy}")
+            self._group.dispatcher.report_failure(handler, error)
 
     def _wait(
         self, outcome: Outcome, caller: Caller, request: PendingRequest, stored: StoredAnswer | None
