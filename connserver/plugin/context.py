@@ -325,6 +325,16 @@ class Context(ABC):
         `then`, the runs that fail are [parked](handlers.md).
         """
 
+    def _find_failed_calls(
+        self, times: Mapping[Any, str], start: float, end: float, /, *, then: Callback, **arguments: Any
+    ) -> None:
+        """For built-in parts: search all groups for calls that are retried, queued behind a retry, or parked.
+
+        `times` maps each method to its argument that must be at least `start` and less than `end`. `then`
+        works as in `each`; the count `failed` is that of the groups with such a call.
+        """
+        raise NotImplementedError
+
     @abstractmethod
     def timer(self, name: str, on: Target | None = None) -> Timer:
         """Return the named timer of the object `on` (default: `me`), which must be in this partition.

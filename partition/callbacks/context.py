@@ -66,7 +66,7 @@ from partition.callbacks.effects import (
     UpdateProfile,
     carried_bytes,
 )
-from partition.callbacks.environment import CallbackEnvironment, OnLog, People, TileUse
+from partition.callbacks.environment import FAILED_CALLS, CallbackEnvironment, OnLog, People, TileUse
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, take_option
@@ -459,6 +459,16 @@ class RunContext(Context):
                 arguments=self.checked_arguments(callee, continuation, arguments),
                 then=continuation.name if continuation else "",
             )
+        )
+
+    def _find_failed_calls(
+        self, times: Mapping[Any, str], start: float, end: float, /, *, then: Callback, **arguments: Any
+    ) -> None:
+        names = {self.plugins.internal_of(method).name: argument for method, argument in times.items()}
+        arguments[FAILED_CALLS] = [names, start, end]
+        name = self.plugins.internal_of(then).name
+        self.add(
+            EachObject(kind=FAILED_CALLS, origin=self.me or 0, method=name, arguments=arguments, then=name)
         )
 
     def timer(self, name: str, on: Target | None = None) -> Timer:

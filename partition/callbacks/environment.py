@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from msgspec import Struct
 
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 OnLog = Callable[[str, str, str, dict[str, Any]], None]
 """Called with the level, plugin, message and fields of a plugin's log entry."""
+
+FAILED_CALLS: Final = "cs.failed-calls"
+"""The `kind` of a sweep that searches for failed calls, and its argument that says for which."""
 
 
 class People(Protocol):

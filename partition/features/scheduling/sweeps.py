@@ -5,6 +5,8 @@ each object's changes, so a new primary continues where the last one stopped and
 
 The body of an entity can move past that progress in either direction, so entities are visited in the order of
 their own ids. Home calls those that are away, and the group's turn ends when all those calls have returned.
+
+A sweep of `FAILED_CALLS` visits no objects. It counts the groups in which certain calls have yet to succeed.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, object_id, partition_of
 from partition.callbacks import policies
 from partition.callbacks.effects import Caller, EachObject
+from partition.callbacks.environment import FAILED_CALLS
 from partition.callbacks.invocation import stored_call
 from partition.features.worlds.records import Locator, locator_id
 from partition.kernel.call_routing import CallRouter
@@ -31,6 +34,7 @@ from partition.kernel.outcomes import Outcomes
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.kernel.turn import TurnBuilder
+from partition.kernel.work import StoredOperation
 from partition.messages.operations import CallObject, Return, Sweep
 from partition.messages.world_operations import NOT_VISITED, CallEntity
 from partition.objects.kinds import USER
@@ -96,7 +100,7 @@ class Sweeps:
     def _begin(self, effect: EachObject, caller: Caller) -> None:
         continuation = self._calls.wait(effect.origin, effect.then, effect.arguments, caller)
         plugins = self._outcomes.plugins
-        is_entity = plugins.kinds.by_name[effect.kind].cls in plugins.entities
+        is_entity = effect.kind != FAILED_CALLS and plugins.kinds.by_name[effect.kind].cls in plugins.entities
         by_home = is_entity and self._outcomes.dispatcher.level >= FeatureLevel.CLUSTER_TIME
         sweep = Sweep(effect.kind, effect.method, effect.arguments, caller, continuation, 0, by_home=by_home)
         self._router.send(object_id(0, 0), sweep)
@@ -239,6 +243,8 @@ class Sweeps:
         sweep = self._running.pop(oid)
         del self._next[oid]
         self._objects.delete(oid, StoredSweep.KIND)
+        if sweep.kind == FAILED_CALLS:
+            sweep = _counted(sweep, has_failed=self._has_failed_call(*sweep.arguments[FAILED_CALLS]))
         if self._last + 1 < PARTITIONS:
             following = Sweep(
                 sweep.kind,
@@ -257,6 +263,18 @@ class Sweeps:
             result = {"objects": sweep.objects, "failed": sweep.failed}
             self._router.send(sweep.continuation, Return(sweep.continuation, result))
         self._router.deliver_local()
+
+    def _has_failed_call(self, times: dict[str, str], start: float, end: float) -> bool:
+        """See `Context._find_failed_calls`."""
+        for entry in self._outcomes.executor.retries.entries.values():
+            if entry.failure.method in times and isinstance(entry.work, StoredOperation):
+                call = entry.work.waiters.read(entry.work.key)
+                if (
+                    isinstance(call, CallObject)
+                    and start <= call.arguments.get(times[entry.failure.method], 0) < end
+                ):
+                    return True
+        return False
 
 
 def _counted(sweep: StoredSweep, *, has_failed: bool) -> StoredSweep:
