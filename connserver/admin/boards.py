@@ -36,6 +36,8 @@ class BoardPage(AdminRecord):
     ends: int | float | UnsetType = UNSET
     prizes_at: int | float | UnsetType = UNSET
     """The Unix time at which the season's prizes will be paid, unless they have been."""
+    prizes_wait: bool | UnsetType = UNSET
+    """Set while the prizes wait for scores that have failed."""
 
 
 class Board:

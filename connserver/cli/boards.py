@@ -8,7 +8,7 @@ from typing import Final
 import click
 from msgspec import UNSET
 
-from connserver.admin.boards import PAGE_ROWS, Board, BoardRow, remove_from_board
+from connserver.admin.boards import PAGE_ROWS, Board, BoardPage, BoardRow, remove_from_board
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import (
@@ -71,7 +71,7 @@ def show_command(
     else:
         echo("there are no rows")
     if page.prizes_at is not UNSET:
-        echo(_describe_prizes(page.prizes_at))
+        echo(_describe_prizes(page))
 
 
 @board_command.command("remove")
@@ -101,16 +101,21 @@ def remove_command(
             row = board.find(player, lambda rows: progress.show(f"searched {counted(rows, 'row')}"))
         removal = f"{row.name} (place {row.place}, score {row.score}) from {board}"
         confirm(f"Remove {removal}? This cannot be undone.", yes=yes)
-        prizes_at = remove_from_board(cluster, name, row.name, previous).prizes_at
+        page = remove_from_board(cluster, name, row.name, previous)
     if as_json:
-        print_json({"removed": row, "prizes_at": None if prizes_at is UNSET else prizes_at})
+        print_json({"removed": row, "prizes_at": None if page.prizes_at is UNSET else page.prizes_at})
         return
     echo(f"removed {removal}")
-    if prizes_at is not UNSET:
-        echo(_describe_prizes(prizes_at))
+    if page.prizes_at is not UNSET:
+        echo(_describe_prizes(page))
     elif previous:
         echo("this season has no prizes left to pay; those that were paid are not taken back")
 
 
-def _describe_prizes(at: float) -> str:
-    return f"prizes will be paid at {datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M} UTC"
+def _describe_prizes(page: BoardPage) -> str:
+    if page.prizes_wait is True:
+        return (
+            "prizes wait for scores that have failed; see `cs-cluster call list`, and retry or abandon them"
+        )
+    assert page.prizes_at is not UNSET
+    return f"prizes will be paid at {datetime.fromtimestamp(page.prizes_at, UTC):%Y-%m-%d %H:%M} UTC"

@@ -86,10 +86,12 @@ class Stamps(part.Part):
         if self.is_overtaken(ctx, sent_at, profile_of(player)):
             ctx.update_profile(ctx.objects.user(player))
 
-    def admits_score(self, ctx: Context, sent_at: float, player: str) -> bool:
+    def admits_score(self, ctx: Context, sent_at: float, player: str, season: float = 0.0) -> bool:
         """Refresh a score's profile, and return whether no removal has overtaken the score."""
         self.refresh_profile(ctx, sent_at, player)
-        return not self.is_overtaken(ctx, sent_at, removal_of(player), removal_of(None))
+        return not self.is_overtaken(
+            ctx, sent_at, removal_of(player), removal_of(player, season), removal_of(None)
+        )
 
     @part.internal("delete-stamps")
     def _delete(self, ctx: Context, me: _Table) -> None:
@@ -101,9 +103,9 @@ def profile_of(player: str) -> str:
     return f"profile {player}"
 
 
-def removal_of(player: str | None) -> str:
-    """Return the subject for the removal of a player, or of all players, from a board."""
-    return f"removal {player or ''}"
+def removal_of(player: str | None, season: float = 0.0) -> str:
+    """Return the subject for the removal of a player, or of all players, from a board or a past season."""
+    return f"removal{int(season) or ''} {player or ''}"
 
 
 def _checksum(subject: str) -> str:

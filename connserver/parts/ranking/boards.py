@@ -9,10 +9,10 @@ that is not `tracked`), a row whose key is unknown is found by scanning the page
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NotRequired, Protocol, TypedDict
 
-from connserver import Context, Plugin, Ref, Refused
+from connserver import Context, Plugin, Ref, Refused, Result
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
@@ -35,6 +35,10 @@ UNKNOWN_EPOCH: Final = -1
 """Marks a key of which only the name is known."""
 REVIEW_POLL_INTERVAL_S: Final = 3600.0
 """How often a board under review checks whether a reload has shortened the review."""
+CHECK_INTERVAL_S: Final = 10.0
+CLEAN_CHECKS: Final = 2
+"""Prizes wait until `CLEAN_CHECKS` searches in a row have found no failed score. A single search
+would miss a score that is on its way from its standing to the board."""
 
 
 class RankingRows(TypedDict):
@@ -44,6 +48,7 @@ class RankingRows(TypedDict):
     players: NotRequired[int]
     ends: NotRequired[float]
     prizes_at: NotRequired[float]
+    prizes_wait: NotRequired[bool]
 
 
 class Award(Protocol):
@@ -71,6 +76,8 @@ class Boards(Part):
         tracked: bool = False  # whether every row is known to its player's standing
         cleared_at: float = 0.0  # when the last `clear` was sent
         is_restoring: bool = False  # whether `unused` may have rows that overtook that `clear`
+        clean_checks: int = 0  # see `CLEAN_CHECKS`
+        has_failed_scores: bool = False  # according to the last search
 
     def __init__(
         self,
@@ -84,6 +91,7 @@ class Boards(Part):
         award: Award,
         start_over: Callable[..., None],
         forget_scores: Callable[[Context, float, int], None],
+        score_steps: Callable[[], Mapping[Callable[..., Any], str]],
         has_sums: bool,
     ) -> None:
         self._lowest = lowest
@@ -93,6 +101,8 @@ class Boards(Part):
         self._award = award
         self._start_over = start_over
         self._forget_scores = forget_scores
+        self._score_steps = score_steps
+        """Returns the handlers that take a score to `move`, each with the argument that dates it."""
         self._has_sums = has_sums
         self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
@@ -251,6 +261,8 @@ class Boards(Part):
             reply["ends"] = self._seasons.end(ctx.now)
         if self._winners and me.season and me.paid < 0:
             reply["prizes_at"] = self._prize_time(me)
+            if me.has_failed_scores:
+                reply["prizes_wait"] = True
         if place is None:
             reply["rows"] = order.rows(after, count)
         elif (index := order.index(place)) is not None:
@@ -288,16 +300,27 @@ class Boards(Part):
         """Schedule the end of a board's season, and the deletion of its unused pages."""
         # A board that has paid without storing `prizes` would pay again if `winners` was raised since.
         if self._seasons is not None and board.season and not board.prizes < 0 <= board.paid:
-            ctx.timer("end").set(self._end_season, at=self._seasons.end(board.season) + GRACE_S)
+            due = self._seasons.end(board.season) + GRACE_S - self._lead_s(ctx, board)
+            ctx.timer("end").set(self._end_season, at=due)
         if board.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
 
+    def awaits_scores(self, ctx: Context) -> bool:
+        """Whether a season stays open until its failed scores have run."""
+        return self._winners > 0 and ctx.level >= FeatureLevel.UPDATES
+
     @part.internal("end")
     def _end_season(self, ctx: Context, me: Board) -> None:
-        """Wait for the review, pay the prizes in batches, keep the board for a season, and delete it."""
+        """Wait for the review and failed scores, pay the prizes, and delete the board a season later."""
         timer, order, expires = ctx.timer("end"), self._order(ctx, me), self._expiry_time(me)
-        if me.paid < 0 and ctx.now < (due := self._prize_time(me)):
+        if me.paid < 0 and ctx.now < (due := self._prize_time(me) - self._lead_s(ctx, me)):
             timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
+            return
+        if me.paid < 0 and self.awaits_scores(ctx) and me.clean_checks < CLEAN_CHECKS:
+            assert self._seasons is not None
+            steps, end = {**self._score_steps(), self.move: "season"}, self._seasons.end(me.season)
+            ctx._find_failed_calls(steps, me.season, end, then=self._on_checked, clean_checks=me.clean_checks)
+            timer.set(self._end_season, after_s=REVIEW_POLL_INTERVAL_S)  # a recovery can lose the search
             return
         if me.prizes < 0:
             # An earlier release stored no `prizes`. If it has paid and the board expires, nothing is owed.
@@ -311,8 +334,25 @@ class Boards(Part):
         else:
             self._discard_rows(ctx, me)
 
+    def _lead_s(self, ctx: Context, board: Board) -> float:
+        """Return how long before the prizes the next search is due, so that they are paid on time."""
+        return (CLEAN_CHECKS - board.clean_checks) * CHECK_INTERVAL_S if self.awaits_scores(ctx) else 0.0
+
+    @part.internal("scores-checked")
+    def _on_checked(self, ctx: Context, me: Board, result: Result, clean_checks: int) -> None:
+        has_failed_scores = not result.ok or result["failed"] > 0
+        if has_failed_scores and not me.has_failed_scores:
+            text = "prizes wait for scores that have failed; see `cs-cluster call list`"
+            ctx.log.warning(text, ranking=self.name, season=me.season)
+        had_failed_scores, me.has_failed_scores = me.has_failed_scores, has_failed_scores
+        me.clean_checks = 0 if has_failed_scores else clean_checks + 1
+        if has_failed_scores or had_failed_scores:
+            ctx.timer("end").set(self._end_season, after_s=CHECK_INTERVAL_S)
+        else:
+            self._end_season(ctx, me)
+
     def _pay_batch(self, ctx: Context, board: Board) -> None:
-        """Pay the next winners, or first remove the former rows that parked moves have left among them."""
+        """Pay the next winners, or first remove the former rows that abandoned moves have left among them."""
         order, count = self._order(ctx, board), min(BATCH_SIZE, board.prizes - board.paid)
         if strays := order.strays(order.keys(board.paid, count)):
             for key in strays:

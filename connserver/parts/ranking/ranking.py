@@ -10,7 +10,8 @@ Invariant: a prize stays in the winner's standing until its handler has succeede
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from math import inf, nextafter
 from typing import Any, Final, Literal, TypedDict
 
@@ -70,8 +71,8 @@ class Ranking(Part):
     Clients call `week.top` (`count`, `after`, and `previous` for the previous season) and `week.around`
     (`count` rows on each side of the caller). Both return `rows`, a list of `{place, name, score}`, and
     `players`, the number of ranked players. With seasons, they also return `ends` in Unix seconds, and
-    `prizes_at` while the season has prizes to pay. If `submit` was given a profile, the row also contains
-    `shown` (the display name) and `picture`.
+    `prizes_at` while the season has prizes to pay, with `prizes_wait` while failed scores delay them. If
+    `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
 
     * `keep`: which score is ranked: a player's `"best"` or `"latest"` score, or the `"sum"` of all of them.
     * `lowest`: whether lower scores rank higher. It cannot change while scores are stored.
@@ -79,7 +80,7 @@ class Ranking(Part):
     * `prize`: an internal method that runs for each of the top `winners` players after the season has ended.
       If it fails, it is retried until it succeeds or raises `Refused` without `retry_after_ms`.
     * `review_s`: how long prizes wait after the end of a season, so that cheaters can be removed first. They
-      always wait for at least a minute.
+      always wait for at least a minute, and for the season's scores that are being retried or are parked.
     * `former_season`, `switch_on`: to change `season`, give the schedule that it had, and the date on which
       its last season ends, such as `"2027-01-11"`.
 
@@ -98,6 +99,7 @@ class Ranking(Part):
         time: float = 0.0
         sent_at: float = 0.0  # when `score` was submitted
         previous: Entry | None = None  # of the season before `season`
+        previous_sent_at: float = 0.0
         prizes: dict[str, Prize] = {}  # noqa: RUF012  # by season
         awarded: str = ""  # the season of the last prize
 
@@ -141,6 +143,7 @@ class Ranking(Part):
             award=self._award,
             start_over=self._request_start_over,
             forget_scores=self._forget_scores,
+            score_steps=lambda: {self._add_score: "sent_at", self._start_over: "season"},
             has_sums=keep == "sum",
         )
         self._stamps = self._boards.stamps
@@ -252,17 +255,44 @@ class Ranking(Part):
     def _add_score(
         self, ctx: Context, me: _Standing, score: int, shown: str, picture: str, sent_at: float = 0.0
     ) -> None:
-        if not self._stamps.admits_score(ctx, sent_at, me.named):
-            self._delete_if_unused(ctx, me)
+        with self._season_of_score(ctx, me, sent_at) as season:
+            if self._stamps.admits_score(ctx, sent_at, me.named, season):
+                self._count_score(ctx, me, season, score, shown, picture, sent_at)
+            else:
+                self._delete_if_unused(ctx, me)
+
+    @contextmanager
+    def _season_of_score(self, ctx: Context, me: _Standing, sent_at: float) -> Iterator[float]:
+        """Yield the season for which a score counts. A standing that has left it is rewound meanwhile."""
+        season = self._boards.season(ctx, at=sent_at if self._boards.awaits_scores(ctx) else 0.0)
+        if season >= me.season:
+            yield season
+        elif season != self._boards.season(ctx, previous=True, at=me.season):
+            yield self._boards.season(
+                ctx
+            )  # the standing has forgotten that season, or the clock was set back
+        else:
+            current = me.season, me.epoch, me.score, me.time, me.sent_at
+            entry = self._entry(me, season)
+            me.epoch, me.score, me.time = (
+                (entry["epoch"], entry["score"], entry["time"]) if entry else (0, None, 0.0)
+            )
+            me.season, me.sent_at, me.previous = season, me.previous_sent_at, None
+            yield season
+            me.previous, me.previous_sent_at = self._entry(me, season), me.sent_at
+            me.season, me.epoch, me.score, me.time, me.sent_at = current
+
+    def _count_score(
+        self, ctx: Context, me: _Standing, season: float, score: int, shown: str, picture: str, sent_at: float
+    ) -> None:
+        if self._keep == "latest" and is_overtaken(ctx, sent_at, me.sent_at):
             return
-        if self._keep == "latest":
-            if is_overtaken(ctx, sent_at, me.sent_at):
-                return
-            me.sent_at = sent_at
-        season = self._boards.season(ctx)
         if me.season != season:
-            me.previous = self._entry(me, self._boards.season(ctx, previous=True))
+            me.previous = self._entry(me, self._boards.season(ctx, previous=True, at=season))
+            me.previous_sent_at = me.sent_at
             me.season, me.epoch, me.score, me.time = season, 0, None, 0.0
+        if self._keep == "latest":
+            me.sent_at = sent_at
         former, total = self._key(me, season), self._combine(me.score, score)
         if total == me.score:
             return
@@ -338,7 +368,9 @@ class Ranking(Part):
     ) -> None:
         """Submit a score again that a `clear` has kept off the board, unless it is the older of the two."""
         self._stamps.accept(ctx, cleared_at, removal_of(None))
-        if season == me.season:
+        with self._season_of_score(ctx, me, season):
+            if season != me.season:
+                return
             if me.epoch == epoch or me.epoch < new_epoch:
                 if epoch == UNKNOWN_EPOCH:  # a restored row knows only when its score has arrived
                     sent_at = min(sent_at, me.sent_at)
@@ -398,11 +430,11 @@ class Ranking(Part):
         self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False, sent_at: float = 0.0
     ) -> None:
         """Remove the player from one season or, with `erase`, delete everything about them."""
-        if not previous:
-            self._stamps.accept(ctx, sent_at or ctx.now, removal_of(me.named))  # an operator sends no time
+        intended = self._boards.season(ctx, previous=previous, at=sent_at)
+        removal = removal_of(me.named, intended if previous else 0.0)
+        self._stamps.accept(ctx, sent_at or ctx.now, removal)  # an operator sends no time
         if is_late(ctx, sent_at):
             retain(ctx, me)
-        intended = self._boards.season(ctx, previous=previous, at=sent_at)
         has_newer = me.season == intended and self._keep != "sum" and is_overtaken(ctx, sent_at, me.sent_at)
         for season in self._stored_seasons(ctx):
             if not erase and (season != intended or has_newer):

@@ -1,70 +1,24 @@
 """Scores, removals and the end of a season overtake each other on both kinds of board."""
 
-# Without `from __future__ import annotations`, because handlers are annotated with local classes.
-
 from random import Random
 from typing import Any
 
 import pytest
 
-from connserver import Context, Object, Plugin, parts
 from connserver.admin.boards import remove_from_board
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.ranking import boards, order
-from tests.support.assembled import assembled_world
 from tests.support.late_handlers import catch_up, failing, release_parked
 from tests.support.operator import operator
+from tests.unit.connserver.parts.board_game import Game
 from tests.unit.connserver.parts.every_part import DAY_S, rows
-from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 
-def board_game(keep: Any, has_seasons: bool) -> Plugin:
-    plugin = Plugin("game", "1")
-
-    @plugin.kind("player")
-    class Player(Object):
-        prizes: list[int] = []  # noqa: RUF012
-
-    @plugin.internal
-    def win(ctx: Context, me: Player, place: int, score: int) -> None:
-        me.prizes.append(place)
-
-    seasons: Any = {"season": parts.Schedule("00:00"), "prize": win, "winners": 2} if has_seasons else {}
-    board = parts.Ranking(plugin, "b", keep=keep, **seasons) if keep else parts.Leaderboard(plugin, "b")
-
-    @plugin.method("game.do")
-    def do(ctx: Context, me: Player, action: str, arguments: list[Any]) -> None:
-        getattr(board, action)(ctx, *arguments)
-
-    return plugin
-
-
-class Game:
-    """One board, ten minutes before midnight: a `Ranking` with this `keep`, or else a `Leaderboard`."""
-
-    def __init__(self, keep: Any = None, *, has_seasons: bool = False) -> None:
-        plugin = shared_plugin(board_game, keep=keep, has_seasons=has_seasons)
-        self.world = assembled_world([plugin], partitions=3, now=20_000 * DAY_S - 600)
-        self.ann, self.bob = self.world.login("ann"), self.world.login("bob")
-
-    def do(self, action: str, *arguments: Any, pause_s: float = 2) -> None:
-        assert self.ann.call("game.do", action=action, arguments=list(arguments))["status"] == 0
-        self.world.advance(pause_s)
-
-    def park(self, step: str, action: str, *arguments: Any) -> None:
-        with failing(self.world, f"b.{step}"):
-            self.do(action, *arguments)
-        assert self.world.parked
-
-    def final_rows(self) -> list[tuple[str, int]]:
-        catch_up(self.world)
-        return rows(self.ann, "b")
-
-    def previous_names(self) -> list[str]:
-        reply: Any = self.ann.call("b.top", previous=True)
-        return [row["name"] for row in reply["rows"]]
-
-    def prizes(self) -> list[Any]:
-        return [self.world.fields(player)["prizes"] for player in (self.ann, self.bob)]
+def game_that_pays_on_time() -> Game:
+    """During an upgrade, prizes do not wait, so a score can miss its season."""
+    game = Game("sum", has_seasons=True)
+    game.world._cluster.set_level(FeatureLevel.RETRIES)
+    return game
 
 
 @pytest.mark.parametrize(("keep", "step"), [(None, "enter"), ("best", "move")])
@@ -171,7 +125,7 @@ def test_a_worse_score_counts_after_a_clear() -> None:
 @pytest.mark.parametrize("pause_s", [0, 1])
 @pytest.mark.parametrize("rival", [1, 11])
 def test_moves_that_miss_the_end_of_a_season_duplicate_nothing(pause_s: float, rival: int) -> None:
-    game = Game("sum", has_seasons=True)
+    game = game_that_pays_on_time()
     game.do("submit", "bob", rival)
     game.do("submit", "ann", 10, pause_s=pause_s)
     with failing(game.world, "b.move"):
@@ -185,7 +139,7 @@ def test_moves_that_miss_the_end_of_a_season_duplicate_nothing(pause_s: float, r
 
 
 def test_a_removed_player_with_a_parked_move_gets_no_prize() -> None:
-    game = Game("sum", has_seasons=True)
+    game = game_that_pays_on_time()
     game.do("submit", "bob", 1)
     game.do("submit", "ann", 10)
     game.park("move", "submit", "ann", 1)
@@ -216,7 +170,7 @@ def test_a_late_clear_removes_an_older_score_that_was_late_too() -> None:
 
 
 def test_a_player_whose_last_move_missed_the_season_can_be_removed() -> None:
-    game = Game("sum", has_seasons=True)
+    game = game_that_pays_on_time()
     game.do("submit", "ann", 10)
     game.park("move", "submit", "ann", 1)
     game.world.advance(700)
@@ -226,7 +180,7 @@ def test_a_player_whose_last_move_missed_the_season_can_be_removed() -> None:
 
 
 def test_a_late_clear_does_not_let_a_season_pay_again() -> None:
-    game = Game("sum", has_seasons=True)
+    game = game_that_pays_on_time()
     game.do("submit", "ann", 1)
     game.park("clear", "clear")
     game.park("move", "submit", "ann", 1)
