@@ -1,4 +1,11 @@
-"""Helps parts with calls that run out of order: a call that has failed is overtaken by later ones.
+"""Helps parts with calls that run out of order.
+
+The calls of one object to another keep their order, unless one is parked. That is enough where a late call
+does no lasting harm. Stamps are for the rest:
+
+* Changes with several senders, or in a `then`: scores, removals, penalties, mentions, and claims to names.
+* Changes that a parked call must not undo: a player's new name on a board, the blocks in a ticket, the
+  hiding of a room, the owner of an identity or an email address, and the ban of a deleted player.
 
 A call that must not undo a later one carries `sent_at`, its sender's `ctx.now`. That is 0 in the calls of
 earlier releases, which always apply. Calls of the same instant apply in the order in which they run.
