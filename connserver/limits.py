@@ -253,13 +253,15 @@ MIN_TIMER_PERIOD_S = 0.1
 HANDLER_RETRIES = 4
 """Further attempts that a timer, call or hook gets after a timeout, before it is parked or fails."""
 PARKED_REFUSAL_BYTES = 256 << 10
-"""A user's failed work in one group, beyond which requests that would add to it are refused."""
+"""A user's failed work of one method in one group, beyond which requests that would add to it are refused."""
 PARKED_BYTES_PER_USER = 8 << 20
-"""A user's failed work in one group, beyond which further failures are not kept."""
+"""A user's failed work of one method in one group, beyond which further failures are discarded."""
 PARKED_BYTES = 32 << 20
-"""That limit for all users of a group together, and again for the work that no user has caused."""
+"""That limit for all users together, for the work that no user has caused, and for queued calls."""
 PARKED_RESERVE_BYTES = 16 << 10
-"""Failed work that is kept for each user even when PARKED_BYTES is used up."""
+"""Failed work that is kept for each user and method even when PARKED_BYTES is used up."""
+DISCARDED_PER_METHOD = 1_000
+"""Discarded work of one method that a group lists. The user with the most then loses the oldest entry."""
 UNFINISHED_ROOMS = 4_096
 """Empty rooms of a group that wait for their failed timers and calls. Further ones end without them."""
 DEFERRED_HANDLERS = 256

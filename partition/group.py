@@ -15,10 +15,10 @@ from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image, OutputKind, RequestKind
 from connserver.cluster.messages.streams import read_login
-from connserver.errors import ClientError
+from connserver.errors import ClientError, NotFound
 from connserver.limits import Limits
 from connserver.plugin.results import Result
-from connserver.protocol.ids import Groups, named_id, object_id
+from connserver.protocol.ids import Groups, format_oid, named_id, object_id
 from connserver.protocol.model import Value, unpack
 from connserver.runtime.clock import ClusterClock
 from partition.callbacks.dispatch import Dispatcher
@@ -427,15 +427,23 @@ class Group:
 
     def retry_call(self, oid: int) -> None:
         """Run parked work again. Raises NotFound if there is none with this ID."""
+        if oid in self.executor.discarded:
+            raise NotFound(
+                f"{format_oid(oid)} was discarded, and cannot run; compensate for it, and then remove it "
+                "with `cs-cluster call abandon`"
+            )
         guard = self.scheduler.ticks.crash_guard
         with self.event():
             self.retries.resume(self.retries.find_parked(oid), guard)
         guard.enter(0)
 
     def abandon_call(self, oid: int, now: float) -> None:
-        """Give up parked work. Raises NotFound if there is none with this ID."""
+        """Give up parked or discarded work. Raises NotFound if there is none with this ID."""
         with self.event(now):
-            self.retries.abandon(self.retries.find_parked(oid))
+            if oid in self.executor.discarded:
+                self.executor.discarded.dismiss(oid)
+            else:
+                self.retries.abandon(self.retries.find_parked(oid))
 
     def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
         """Pass the result of background work to its `then` callback, or to the waiting client."""

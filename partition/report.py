@@ -60,7 +60,7 @@ def report(
         is_loading=state.backup is None,
         plugins=plugins,
         quarantined=active.quarantine.describe() if active else [],
-        parked_calls=primary.group.retries.parked - held_timers if primary else 0,
+        parked_calls=primary.group.executor.unresolved - held_timers if primary else 0,
         held_timers=held_timers,
         failing=[{**row} for row in failing],
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],

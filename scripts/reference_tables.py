@@ -101,21 +101,24 @@ def metric_tables() -> Iterator[str]:
 
 
 def handler_tables() -> Iterator[str]:
-    rows = (
-        (
-            policy.handlers,
-            "Yes" if policy.can_borrow else "No",
-            "Yes" if policy.can_restart else "No",
-            "Yes" if policy.stale_reads else "No",
-            policy.when_blocked.value,
-            policy.on_failure.value,
-        )
-        for policy in vars(policies).values()
-        if isinstance(policy, policies.Policy) and policy.handlers
-    )
+    def rules(policy: policies.Policy) -> list[str]:
+        reads = "Reads former values" if policy.stale_reads else "Needs current values"
+        return [reads, policy.when_blocked.value, policy.on_failure.value]
+
+    def differences(policy: policies.Policy) -> str:
+        return ". ".join(rule for rule in rules(policy) if rule not in families[policy.family])
+
+    families = {family.family: rules(family) for family in policies.FAMILIES}
     yield table(
-        ("Handler", "Borrows", "Changes tiles", "Reads former values", "When blocked", "When it fails"), rows
+        ("Family", "Handlers", "Lent objects", "When blocked", "When it fails"),
+        ((family.family, family.handlers, *rules(family)) for family in policies.FAMILIES),
     )
+    exceptions = {
+        policy.handlers: (policy.handlers, policy.family, differences(policy), policy.reason)
+        for policy in vars(policies).values()
+        if isinstance(policy, policies.Policy) and policy.handlers and policy.reason
+    }
+    yield table(("Exception", "Family", "Difference", "Reason"), exceptions.values())
 
 
 def generated_pages() -> Iterator[tuple[Path, str]]:

@@ -27,6 +27,7 @@ from connserver.cluster.admin_api.objects import (
 )
 from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable, Unsupported
 from connserver.protocol.ids import format_oid, parse_oid
+from connserver.protocol.records import field
 
 CANCEL_BATCH_JOBS: Final = 200
 CANCEL_PASSES: Final = 3
@@ -40,9 +41,10 @@ class GroupCall(ParkedCall, kw_only=True):
 
 
 class ParkedCalls(AdminRecord):
-    """The parked calls of all groups."""
+    """The parked calls of all groups, and those that can no longer run."""
 
     calls: list[GroupCall]
+    discarded: list[GroupCall] = field(default_factory=list)
 
 
 class RetriedCall(AdminRecord):
@@ -81,14 +83,17 @@ class AbandonedJobs(AdminRecord):
 
 @operation("call.list", VIEWER, Effect.READS)
 def list_parked_calls(admin: Admin) -> ParkedCalls:
-    """List all parked calls. Fails if a group does not answer, so the list is never incomplete."""
-    return ParkedCalls(
-        calls=[
+    """List all parked and discarded calls. Fails if a group does not answer, so no list is incomplete."""
+
+    def rows(*, discarded: bool) -> list[GroupCall]:
+        return [
             GroupCall(**asdict(call), group=group)
             for group in admin.groups
-            for call in admin.rows(ListParkedCalls(group=group))
+            for call in admin.rows(ListParkedCalls(group=group, discarded=discarded))
+            if bool(call.discarded) == discarded
         ]
-    )
+
+    return ParkedCalls(rows(discarded=False), rows(discarded=True))
 
 
 @operation("call.retry", OPERATOR, Effect.CHANGES)
@@ -136,6 +141,17 @@ def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
     except NotFound as error:
         raise NotFound(f"{error}. A job cannot be abandoned while it is running") from None
     return AbandonedJob(oid)
+
+
+@operation("call.abandon_discarded", OPERATOR, Effect.DISRUPTS, in_console=False)
+def abandon_discarded(admin: Admin, *, progress: Progress) -> AbandonedJobs:
+    """Empty the list of discarded work."""
+    calls = list_parked_calls(admin).discarded
+    for number, row in enumerate(calls, 1):
+        progress.show(f"removing {number} of {len(calls)}")
+        with suppress(NotFound):  # newer work has displaced it
+            admin.call(AbandonJob(group=row.group, oid=row.call))
+    return AbandonedJobs(len(calls), 0)
 
 
 @operation("call.list_waiting", VIEWER, Effect.READS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from contextlib import suppress
+from datetime import datetime
 from typing import Final
 
 import click
@@ -11,6 +12,7 @@ import click
 from connserver.admin.calls import (
     GroupCall,
     WaitingJobs,
+    abandon_discarded,
     abandon_job,
     abandon_waiting_jobs,
     iterate_jobs,
@@ -41,6 +43,14 @@ COLUMNS: Final[list[Column[GroupCall]]] = [
     ("object", lambda call: f"{call.object} {call.object_name}".strip()),
     ("user", lambda call: call.user),
     ("incident or reason", lambda call: call.incident or call.reason),
+]
+DISCARDED_COLUMNS: Final[list[Column[GroupCall]]] = [
+    ("discarded", lambda call: call.call),
+    ("at", lambda call: f"{datetime.fromtimestamp(call.discarded_at).astimezone():%Y-%m-%d %H:%M}"),
+    ("handler", lambda call: f"{call.method}({call.arguments})"),
+    ("object", lambda call: f"{call.object} {call.object_name}".strip()),
+    ("user", lambda call: call.user),
+    ("because", lambda call: call.discarded),
 ]
 JOB_COLUMNS: Final[list[Column[GroupCall]]] = [
     ("call", lambda call: call.call),
@@ -96,6 +106,9 @@ def call_command() -> None:
 def list_calls_command(context: click.Context, waiting: bool, job: str, user: str, as_json: bool) -> None:
     """List parked calls and jobs, and their incidents.
 
+    Later calls overtake a parked one, so running it can overwrite newer values. Work that can no longer run
+    is listed as discarded.
+
     \b
     Examples:
       cs-cluster call list
@@ -113,7 +126,7 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
         print_json(parked)
         return
     jobs = [call for call in parked.calls if call.job]
-    if (calls := [call for call in parked.calls if not call.job]) or not jobs:
+    if (calls := [call for call in parked.calls if not call.job]) or not (jobs or parked.discarded):
         console().print(record_table(COLUMNS, calls))
     if jobs:
         console().print(record_table(JOB_COLUMNS, jobs))
@@ -123,6 +136,13 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
             + (", and so does a reload" if calls else "")
         )
         echo(as_typed(hint))
+    if calls:
+        echo("later calls have overtaken parked ones; abandon any that would overwrite newer values")
+    if parked.discarded:
+        console().print(record_table(DISCARDED_COLUMNS, parked.discarded))
+        echo(
+            as_typed("discarded work cannot run; compensate for it, then run `cs-cluster call abandon CALL`")
+        )
     if has_waiting:
         echo(as_typed("jobs are waiting; `cs-cluster call list --waiting` shows them"))
 
@@ -195,13 +215,14 @@ def _retry_all(context: click.Context, as_json: bool) -> None:
 @click.argument("call", required=False)
 @job_option
 @user_option
+@click.option("--discarded", is_flag=True, help="Empty the list of discarded work.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @click.pass_context
 def abandon_command(
-    context: click.Context, call: str | None, job: str, user: str, yes: bool, as_json: bool
+    context: click.Context, call: str | None, job: str, user: str, discarded: bool, yes: bool, as_json: bool
 ) -> None:
-    """Give up parked work, or cancel waiting jobs.
+    """Give up parked or discarded work, or cancel waiting jobs.
 
     It is deleted, and whatever awaits it, such as the `then` handler of a job, receives its last error.
     For a waiting job, that error has the code `cancelled`. A repeating timer continues with its next run.
@@ -211,8 +232,11 @@ def abandon_command(
       cs-cluster call abandon 00fe800000000001
       cs-cluster call abandon --job temple.consult --user ann
     """
-    if bool(job or user) == (call is not None):
-        raise click.UsageError("give either CALL, or --job or --user")
+    if bool(job or user) + (call is not None) + discarded != 1:
+        raise click.UsageError("give either CALL, or --job or --user, or --discarded")
+    if discarded:
+        _abandon_discarded(context, yes, as_json)
+        return
     if call is None:
         _abandon_waiting(context, job, user, yes, as_json)
         return
@@ -224,6 +248,17 @@ def abandon_command(
         print_json(abandoned)
     else:
         echo(f"{abandoned.call}: abandoned")
+
+
+def _abandon_discarded(context: click.Context, yes: bool, as_json: bool) -> None:
+    with admin(context) as cluster:
+        confirm("Empty the list of discarded work? Nothing else says what players are owed.", yes=yes)
+        with TerminalProgress(quiet=as_json) as progress:
+            counts = abandon_discarded(cluster, progress=progress)
+    if as_json:
+        print_json(counts)
+    else:
+        echo(f"removed from the list: {counts.abandoned}")
 
 
 def _abandon_waiting(context: click.Context, job: str, user: str, yes: bool, as_json: bool) -> None:

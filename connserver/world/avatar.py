@@ -230,7 +230,11 @@ class Avatar(Entity):
         ctx.call(self, type(self).on_delete, then=Avatar._cs_deleted)
 
     def _cs_deleted(self, ctx: Context, result: Result) -> None:
-        self.remove()
+        if result.ok or result.error == "refused":
+            self.remove()
+        else:  # a last attempt, which is parked if it fails, and then listed as discarded
+            ctx.call(self, type(self).on_delete)
+            ctx.call(self, Avatar._remove)
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

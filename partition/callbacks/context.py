@@ -76,6 +76,9 @@ from partition.objects.transaction import Transaction
 
 K = TypeVar("K", bound=Object)
 
+NO_OBJECT = 1
+"""The sender of the calls whose handler has neither `me` nor a user."""
+
 NOTHING_ELSE = (
     "a callback that returns the Reply of ctx.background must do nothing else, because a crash can lose "
     "the function; do the rest in `then`, or declare the function with durable=True"
@@ -101,6 +104,7 @@ class RunContext(Context):
         "present",
         "runs_again",
         "started",
+        "targets",
         "transaction",
         "world_time",
     )
@@ -125,6 +129,8 @@ class RunContext(Context):
         self.transaction = transaction
         self.effects: list[CallEffect] = []
         self.me = me
+        self.targets: tuple[Object, ...] = ()
+        """The object `me`, if there is one. An entity keeps its own ID wherever it is stored."""
         self.now = self.world_time = self.present = now
         self.dt = dt
         self.started = 0.0
@@ -422,6 +428,7 @@ class RunContext(Context):
             sensitive=frozenset(hidden),
             named=named if is_quotable and not callee.create else "",
             missing_ok=bool(missing_ok),
+            sender=self.targets[0].oid if self.targets else self.caller.user or NO_OBJECT,
         )
         if continuation is not None and any(map(continuation.signature.takes, hidden)):
             self.add(self._waiting_in_memory(call, callee))

@@ -31,6 +31,7 @@ HEARTBEAT_S: Final = 0.25
 
 ALARMS_PER_LIMIT: Final = 8
 """A stall of any length costs a callback about one interval between alarms."""
+CPU_BOUND_SHARE: Final = 0.6
 
 
 class Watchdog:
@@ -111,6 +112,10 @@ class HandlerTimeout(BaseException):
     """Raised inside a callback that exceeds its time limit. Not an Exception, so that plugins do not catch it
     by accident."""
 
+    def __init__(self, *args: object, was_cpu_bound: bool = False) -> None:
+        super().__init__(*args)
+        self.was_cpu_bound = was_cpu_bound
+
 
 class TimeLimits:
     """How long the callbacks of each plugin may run, in seconds."""
@@ -146,7 +151,8 @@ class Deadline:
         self._interval_s = self._heartbeat_at = self._cpu_s = self._cpu_read_at = 0.0
         self._is_in_alarm = False
         self._missed = 0
-        self._was_idle = False
+        self._was_idle = self._is_cpu_bound = False
+        self._first_cpu_s = 0.0
         self._charged: tuple[float, float, ThreadUsage] | None = None
         """The start of the callback that was charged last, its total, and the counters at that alarm."""
         self._armed = threading.current_thread() is threading.main_thread()
@@ -175,11 +181,15 @@ class Deadline:
             _, total_s, earlier = self._charged
             used_s = usage.used_since(earlier, self._interval_s, was_idle=self._was_idle)
             self._was_idle = usage.is_idle_since(earlier)
+        else:
+            self._first_cpu_s = self._cpu_s
         used_s += self._missed * self._interval_s
         # A long call of C code delays the alarm as a stall does, but uses CPU time.
-        used_s = max(used_s, sampled_thread_time() - self._cpu_s - MAX_KERNEL_TICK_S)
+        cpu_s = sampled_thread_time()
+        used_s = max(used_s, cpu_s - self._cpu_s - MAX_KERNEL_TICK_S)
         total_s = min(total_s + used_s, now - started)
         self._charged = started, total_s, usage
+        self._is_cpu_bound = cpu_s - self._first_cpu_s >= CPU_BOUND_SHARE * total_s
         return total_s
 
     def _alarm(self, missed: int) -> None:
@@ -191,7 +201,7 @@ class Deadline:
             is_overdue = self._overdue()
             self._cpu_s = sampled_thread_time()
             if is_overdue:
-                raise HandlerTimeout
+                raise HandlerTimeout(was_cpu_bound=self._is_cpu_bound)
             if (now := time.monotonic()) - self._heartbeat_at >= HEARTBEAT_S:
                 self._heartbeat_at = now
                 self._heartbeat()

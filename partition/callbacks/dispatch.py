@@ -387,6 +387,7 @@ class Dispatcher:
         if me is not None:
             transaction = context.transaction
             targets = (open_target(plugins, method, transaction, me, invocation.named, invocation.values),)
+            context.targets = targets
             if invocation.borrowed is not None:
                 positional, keywords = with_objects(
                     method.signature, transaction, targets[0], invocation.borrowed, positional, keywords
@@ -499,6 +500,7 @@ class Dispatcher:
             failed=not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached),
             is_raised=True,
             has_stored_cause=invocation.policy.is_stored,
+            was_cpu_bound=isinstance(error, HandlerTimeout) and error.was_cpu_bound,
         )
 
     def record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:

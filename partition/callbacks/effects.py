@@ -158,6 +158,8 @@ class Call(Struct, frozen=True, kw_only=True):
     rerun: Rerun | None = None
     timer: tuple[str, float] | None = None
     failures: int = 0
+    sender: int = 0
+    position: int = 0
 
 
 class EachObject(Struct, frozen=True, kw_only=True):
@@ -399,6 +401,11 @@ class Caller(Record, kw_only=True, omit_defaults=True):
         return self.name if self.user else ""
 
     @property
+    def is_client(self) -> bool:
+        """Whether the cause is the request of a session, an HTTP client or an operator."""
+        return bool(self.session) or self.http or self.is_operator
+
+    @property
     def is_operator(self) -> bool:
         """Whether the cause is an operator's command."""
         return not self.user and self.name.startswith(OPERATOR.name)
@@ -432,6 +439,7 @@ class Outcome(Struct):
     * `edits`: the changes of the borrowed objects that are in other groups.
     * `is_restarted`: the callback has not run yet; its only effect is the call that runs it as a transaction.
     * `keeps_timers`: the timers of the objects that it deletes are not cancelled.
+    * `was_cpu_bound`: it has spent its time limit computing.
     """
 
     effects: list[CallEffect] = field(default_factory=list)
@@ -450,6 +458,7 @@ class Outcome(Struct):
     edits: dict[int, dict[str, Edit] | None] | None = None
     is_restarted: bool = False
     keeps_timers: bool = False
+    was_cpu_bound: bool = False
 
     @property
     def is_skipped(self) -> bool:

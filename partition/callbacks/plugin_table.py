@@ -28,7 +28,7 @@ from connserver.protocol.objects import Object
 from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
-from partition.callbacks.legacy import Conversions
+from partition.callbacks.legacy import Conversions, is_server_code
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.former_forms import FormerForms
 from partition.objects.kinds import USER, Kind, Kinds
@@ -68,6 +68,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     """For a room: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """For an entity: the name of the method that `function` calls."""
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether its code comes with the server, as that of the built-in parts does."""
+        return is_server_code(self.function)
 
     def describe(self) -> Message:
         """Name, plugin, arguments and rate, for the built-in `methods`."""

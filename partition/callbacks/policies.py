@@ -1,13 +1,14 @@
-"""What each kind of handler may do, and what becomes of it when it cannot finish.
+"""The five families of handlers, and the policy with which each kind of handler runs.
 
-`partition.kernel.executor` applies these policies, and the table in docs/reference/handlers.md is generated
-from those that name their `handlers`.
+A family says what becomes of a handler that cannot finish. A policy departs from its family only through
+`_exception`, which takes the reason. `partition.kernel.executor` applies the policies, and the tables in
+docs/reference/handlers.md are generated from this module.
 """
 
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -34,29 +35,35 @@ class OnFailure(Enum):
 
 
 class Policy(Struct, frozen=True, eq=False):
-    """The rules for one kind of handler.
+    """How a handler runs. The first three rules are those of its `family`, unless it has a `reason`.
 
     * `stale_reads`: it sees lent objects as they were before the loan, unless it has a durable result.
-    * `can_restart`: it can run again as a transaction, which changing tiles needs.
-    * `can_borrow`: its parameters can be annotated with kinds.
+    * `handlers`: what the manual calls the handlers of a family or of an exception.
+
+    The rest describes the caller, and does not decide whether work survives:
+
+    * `can_restart`: the handler can run again as a transaction, which changing tiles needs.
     * `from_client`: a client has chosen its arguments, so unknown ones are refused.
     * `is_resent`: its request is repeated if the worker crashes before it has replied.
     * `is_stored`: the log records that it has run, so its transient changes are saved with it.
     * `is_begun`: it continues accepted work, and may use the memory reserve.
     * `is_direct`: its caller has prepared `me`, whose attribute is called without a wrapper.
+    * `admits`: it lets a player in, so a backlog of the player's failed work does not refuse it.
     """
 
+    family: str
     when_blocked: WhenBlocked
     on_failure: OnFailure
-    handlers: str = ""
     stale_reads: bool = False
+    handlers: str = ""
+    reason: str = ""
     can_restart: bool = False
-    can_borrow: bool = False
     from_client: bool = False
     is_resent: bool = False
     is_stored: bool = False
     is_begun: bool = False
     is_direct: bool = False
+    admits: bool = False
 
     @property
     def retries(self) -> bool:
@@ -64,85 +71,156 @@ class Policy(Struct, frozen=True, eq=False):
         return self.on_failure in (OnFailure.RETRY, OnFailure.PARK)
 
 
+def _exception(policy: Policy, handlers: str, reason: str, **rules: Any) -> Policy:
+    return replace(policy, handlers=handlers, reason=reason, **rules)
+
+
 # --- requests, whose sender can repeat them ---
 
-_REQUEST = Policy(WhenBlocked.HOLD, OnFailure.REPLY, from_client=True)
-USER_METHOD: Final = replace(
-    _REQUEST, handlers="A user's method", can_restart=True, can_borrow=True, is_resent=True
+REQUEST: Final = Policy(
+    "Request",
+    WhenBlocked.HOLD,
+    OnFailure.REPLY,
+    handlers="Methods of users, rooms and avatars; HTTP routes; the hooks of a join: a room's `on_create`, "
+    "`on_join` and `on_watch`, and an avatar's `on_spawn` and `on_join`",
+    from_client=True,
 )
-AVATAR_METHOD: Final = replace(
-    _REQUEST, handlers="An avatar's method", can_restart=True, can_borrow=True, is_stored=True
+USER_METHOD: Final = replace(REQUEST, can_restart=True, is_resent=True)
+AVATAR_METHOD: Final = replace(REQUEST, can_restart=True, is_stored=True)
+HTTP_ROUTE: Final = replace(REQUEST, is_resent=True)
+ROOM_JOIN: Final = replace(REQUEST, admits=True)
+AVATAR_JOIN: Final = replace(ROOM_JOIN, from_client=False, is_stored=True)
+FAST_AVATAR_METHOD: Final = _exception(
+    AVATAR_METHOD,
+    "An avatar's `fast` method, called as a request",
+    "It sees the same as when it is sent as an input.",
+    stale_reads=True,
 )
-FAST_AVATAR_METHOD: Final = replace(AVATAR_METHOD, handlers="", stale_reads=True)
-ROOM_METHOD: Final = replace(_REQUEST, handlers="A room's method", can_borrow=True)
-ROOM_JOIN: Final = replace(_REQUEST, handlers="A room's `on_create`, `on_join` and `on_watch`")
-AVATAR_JOIN: Final = Policy(
-    WhenBlocked.HOLD, OnFailure.REPLY, "An avatar's `on_spawn` and `on_join`", is_stored=True
+
+# --- checks, which refuse unless they succeed ---
+
+CHECK: Final = Policy(
+    "Check",
+    WhenBlocked.HOLD,
+    OnFailure.REPLY,
+    stale_reads=True,
+    handlers="Guards, `login`, `admit`",
+    is_stored=True,
+    admits=True,
 )
-AVATAR_RETURN: Final = Policy(WhenBlocked.WAIT, OnFailure.RETRY, is_stored=True)
-HTTP_CHOICE: Final = replace(_REQUEST)
-HTTP_ROUTE: Final = replace(_REQUEST, handlers="An HTTP route", is_resent=True)
-LOGIN: Final = replace(_REQUEST, handlers="A login handler", stale_reads=True, is_resent=True, is_stored=True)
-CHECK: Final = Policy(WhenBlocked.HOLD, OnFailure.REPLY, "A guard, `admit`", stale_reads=True, is_stored=True)
+LOGIN: Final = replace(CHECK, from_client=True, is_resent=True)
 
 # --- stored work, which nobody would repeat ---
 
-_STORED = Policy(WhenBlocked.WAIT, OnFailure.PARK, can_restart=True, is_stored=True, is_begun=True)
-TIMER: Final = replace(_STORED, handlers="A timer", can_borrow=True)
-CALL: Final = replace(_STORED, handlers="A `ctx.call` that nobody awaits", can_borrow=True)
-AWAITED_CALL: Final = replace(
-    CALL, handlers="A `ctx.call` with `then`, or whose `Reply` is returned", on_failure=OnFailure.RETRY
-)
-EACH: Final = replace(_STORED, handlers="`ctx.each` without `then`")
-AWAITED_EACH: Final = replace(_STORED, handlers="`ctx.each` with `then`", on_failure=OnFailure.RETRY)
-THEN: Final = replace(_STORED, handlers="The `then` of a call, a join or a durable job")
-THEN_IN_MEMORY: Final = replace(
-    _STORED, handlers="The `then` of a thread, or one with sensitive arguments", can_restart=False
-)
-AWAITED_THEN_IN_MEMORY: Final = replace(
-    THEN_IN_MEMORY, handlers="The same, if its `Reply` is returned", on_failure=OnFailure.RETRY
-)
-RESENT_THEN: Final = replace(AWAITED_THEN_IN_MEMORY, handlers="", is_resent=True)
-BOT_MESSAGE: Final = replace(_STORED, handlers="A bot's handler for messages")
-HOOK: Final = Policy(
+STORED: Final = Policy(
+    "Stored",
     WhenBlocked.WAIT,
     OnFailure.PARK,
-    "A plugin's `on_join`, `on_leave` and other hooks on users; an avatar's `on_leave`",
+    handlers="Timers; `ctx.call` and `ctx.each` if nothing awaits them; `then`; a bot's messages; all other "
+    "hooks, such as `on_leave`, `on_end` and `on_arrive`",
     is_stored=True,
 )
-AVATAR_LEAVE: Final = replace(HOOK, handlers="", on_failure=OnFailure.REPLY)
-"""The first attempt, for which the avatar stays in its zone. After a failure, it continues as a HOOK."""
-ROOM_HOOK: Final = replace(HOOK, handlers="A room's other hooks, such as `on_leave` and `on_end`")
-ON_DELETE: Final = replace(HOOK, handlers="`on_delete`", stale_reads=True)
-ERASURE: Final = replace(ON_DELETE, handlers="`on_delete` in an erasure", on_failure=OnFailure.REPEAT)
-SETUP: Final = Policy(
-    WhenBlocked.SKIP, OnFailure.REPEAT, "`on_spawn` at a spawn point, `WorldState.on_start`", is_stored=True
+CALL: Final = replace(STORED, can_restart=True, is_begun=True)
+TIMER: Final = replace(CALL)
+"""Like a `then`, and unlike a call, a timer is parked while its object's kind is undeclared."""
+THEN_IN_MEMORY: Final = replace(STORED, is_begun=True)
+COPYING_HOOK: Final = _exception(
+    STORED,
+    "`on_delete`; a profile handler that runs for `@plugin.on_profile`",
+    "They mostly read, and need not wait for that.",
+    stale_reads=True,
 )
+ARRIVAL: Final = _exception(
+    replace(STORED, can_restart=True, is_stored=False, is_direct=True),
+    "`on_arrive`",
+    "A lent entity keeps walking.",
+    stale_reads=True,
+)
+ERASURE: Final = _exception(
+    COPYING_HOOK,
+    "`on_delete` in an erasure",
+    "An erasure must not end while personal data remains.",
+    on_failure=OnFailure.REPEAT,
+)
+SETUP: Final = _exception(
+    STORED,
+    "`on_spawn` at a spawn point, `WorldState.on_start`",
+    "The world sees what is missing, and needs no stored call.",
+    when_blocked=WhenBlocked.SKIP,
+    on_failure=OnFailure.REPEAT,
+)
+
+# --- awaited work, whose caller can handle a failure ---
+
+AWAITED: Final = Policy(
+    "Awaited",
+    WhenBlocked.WAIT,
+    OnFailure.RETRY,
+    handlers="`ctx.call` and `ctx.each` with `then`; a call, or the `then` of a thread, whose `Reply` is "
+    "returned",
+    is_stored=True,
+)
+AWAITED_CALL: Final = replace(AWAITED, can_restart=True, is_begun=True)
+AWAITED_THEN_IN_MEMORY: Final = replace(AWAITED, is_begun=True)
+RESENT_THEN: Final = replace(AWAITED_THEN_IN_MEMORY, is_resent=True)
 
 # --- real-time work, which would be outdated by the time of a retry ---
 
-PERIODIC_TASK: Final = Policy(
-    WhenBlocked.WAIT, OnFailure.DROP, "A periodic task, a room's tick", stale_reads=True
+REAL_TIME: Final = Policy(
+    "Real-time",
+    WhenBlocked.WAIT,
+    OnFailure.DROP,
+    stale_reads=True,
+    handlers="Periodic tasks, ticks and `think`; inputs; entities' messages, hits and area handlers; a "
+    "profile handler that runs for a room",
 )
-PROFILE: Final = replace(PERIODIC_TASK, handlers="A profile handler, for a room", is_stored=True)
-CHANGED_PROFILE: Final = replace(
-    PROFILE, handlers="A profile handler, for `@plugin.on_profile`", on_failure=OnFailure.PARK
+PROFILE: Final = replace(REAL_TIME, is_stored=True)
+THINK: Final = replace(REAL_TIME, can_restart=True, is_direct=True)
+ROOM_INPUT: Final = _exception(
+    REAL_TIME,
+    "A room's input",
+    "It would hold up the other members' inputs of its tick.",
+    when_blocked=WhenBlocked.SKIP,
 )
-"""Builds the profile for `on_profile`, whose copies nothing else would update."""
-ROOM_INPUT: Final = Policy(WhenBlocked.SKIP, OnFailure.DROP, "A room's input", stale_reads=True)
-_ENTITY = Policy(WhenBlocked.DEFER, OnFailure.DROP, stale_reads=True, can_restart=True, is_direct=True)
-AVATAR_INPUT: Final = replace(_ENTITY, handlers="An avatar's input")
-ENTITY_MESSAGE: Final = replace(_ENTITY, handlers="An entity's message, a projectile's hit", is_begun=True)
-ROUTE_HOOK: Final = replace(_ENTITY, handlers="Area handlers, `on_arrive`")
-THINK: Final = replace(_ENTITY, handlers="`think`", when_blocked=WhenBlocked.WAIT)
-WALL_HIT: Final = replace(_ENTITY, when_blocked=WhenBlocked.SKIP, stale_reads=False, is_begun=True)
+ENTITY_EVENT: Final = _exception(
+    THINK,
+    "An avatar's input; an entity's message, hit or area handler",
+    "Any number can arrive during a loan, so their queue has a limit.",
+    when_blocked=WhenBlocked.DEFER,
+)
+ENTITY_MESSAGE: Final = replace(ENTITY_EVENT, is_begun=True)
+WALL_HIT: Final = _exception(
+    ENTITY_MESSAGE,
+    "A projectile's hit on a wall",
+    "It has no entity at which it could wait.",
+    when_blocked=WhenBlocked.SKIP,
+    stale_reads=False,
+)
 
-# --- the server's own ---
+FAMILIES: Final = REQUEST, CHECK, STORED, AWAITED, REAL_TIME
 
-ONCE: Final = replace(CALL, handlers="", on_failure=OnFailure.REPLY)
-"""Real-time work or an operator's call that has become a stored call, because it had to wait."""
+# --- stages of the handlers above, which games cannot tell from them ---
+
+ONCE: Final = _exception(
+    CALL,
+    "",
+    "Real-time work or an operator's call has become a stored call only because it had to wait.",
+    on_failure=OnFailure.REPLY,
+)
 DELAYED_REQUEST: Final = replace(ONCE, from_client=True, is_begun=False)
-"""A client's method that has become a stored call."""
-COMMAND: Final = replace(ONCE, when_blocked=WhenBlocked.SKIP)
-"""An operator's call, which `waiting_commands` repeats while the operator waits."""
-BEST_EFFORT: Final = Policy(WhenBlocked.SKIP, OnFailure.DROP, is_stored=True)
+COMMAND: Final = _exception(
+    ONCE, "", "`waiting_commands` repeats an operator's call itself.", when_blocked=WhenBlocked.SKIP
+)
+AVATAR_LEAVE: Final = _exception(
+    STORED,
+    "",
+    "The avatar stays in its zone for the first attempt. After a failure, the hook follows it as a call.",
+    on_failure=OnFailure.REPLY,
+)
+BEST_EFFORT: Final = _exception(
+    STORED,
+    "",
+    "The retry of a failed room hook includes its fallback, and release 0.5.0 cannot store either.",
+    when_blocked=WhenBlocked.SKIP,
+    on_failure=OnFailure.DROP,
+)

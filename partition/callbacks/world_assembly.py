@@ -133,7 +133,8 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     if any(_overrides(cls, base, name) for name in AREA_HOOKS):
         hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
     if cls._has_on_arrive:
-        hooks["arrival"] = handlers["_cs_arrive"]
+        arrival = replace(handlers["_cs_arrive"], source=handlers["on_arrive"].source)
+        hooks["arrival"] = table.internals[arrival.name] = arrival
     if base is Projectile and hooks:
         cls.DECLARATION.source.refuse(
             f"projectile {kind.name}: the server calls only {' and '.join(HIT_HOOKS)}; remove other handlers"

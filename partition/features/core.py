@@ -13,7 +13,6 @@ from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sessions.user_hooks import UserHooks
-from partition.features.worlds.records import locator_id
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
 from partition.kernel.executor import Executor
@@ -65,11 +64,11 @@ class Core:
         self.router = CallRouter(number, groups, self.outbox, turn)
         self.rejections = Rejections(dispatcher.plugins, turn)
         self.reply_sender = ReplySender(self.sessions, self.router, turn, self.rejections)
-        executor = self.executor = Executor(dispatcher, objects, self.router)
+        executor = self.executor = Executor(dispatcher, objects, self.router, self.first_partition)
         self.loans = executor.loans
-        self.timers = Timers(objects, executor.retries, dispatcher.store.due_times, self.scans)
+        self.timers = Timers(objects, executor.retries, dispatcher, self.scans)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = Outcomes(executor, self.reply_sender, self.transients, self.timers, turn)
-        self.calls = Calls(objects, self.router, self.outcomes, lambda oid: locator_id(oid) in store)
-        self.timer_runs = TimerRuns(self.timers, self.outcomes, self.router, turn)
+        self.calls = Calls(objects, self.router, self.outcomes)
+        self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
         self.user_hooks = UserHooks(self.outcomes, self.calls, self.router)

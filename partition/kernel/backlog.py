@@ -3,6 +3,8 @@
 First, the player's requests are refused if they would add work for a method that keeps failing for them. That
 loses nothing, but it reaches only the requests in this group and in the player's own. Far beyond that,
 further failures are final. In a worker that has reached its memory limit, refusals begin at once.
+
+Every limit applies to each method separately, so that one bug costs no other method its retries.
 """
 
 from __future__ import annotations
@@ -16,18 +18,20 @@ ENTRY_BYTES: Final = 512
 """What each piece of work counts beside its arguments."""
 REMOTE_BAR_S: Final = 30.0
 """How long another group's report lasts. The next failure there renews it."""
+QUEUED: Final = -1
+"""The owner of the calls that only wait for an earlier one, and whose method is not to blame."""
 
 
 class Backlog:
-    """Counts bytes by *owner*: the user who has caused the work, the object of a timer, or 0."""
+    """Counts bytes by *owner*: the user who has caused the work, the object of a timer, QUEUED, or 0."""
 
     def __init__(self) -> None:
-        self.full: set[int] = set()
-        """The owners whose requests must be checked."""
+        self.full: dict[int, set[str]] = {}
+        """By owner, the methods for which requests must not add work."""
         self.is_memory_short = False
         """Whether the worker was at its memory limit when work last failed."""
         self._by_owner: dict[int, Counter[str]] = {}
-        self._of_users = 0
+        self._of_users = Counter[str]()
         self.remote: dict[int, tuple[frozenset[str], float]] = {}
         """The methods that other groups have barred for a user, and until when; the oldest first."""
 
@@ -35,22 +39,24 @@ class Backlog:
         """Add bytes, or subtract them if `size` is negative."""
         by_method = self._by_owner.setdefault(owner, Counter())
         by_method[method] += size
-        self._of_users += size * is_user
+        self._of_users[method] += size * is_user
         if not by_method[method]:
             del by_method[method]
         if not by_method:
             del self._by_owner[owner]
-        if owner and by_method.total() > (0 if self.is_memory_short else PARKED_REFUSAL_BYTES):
-            self.full.add(owner)
+        limit = 0 if self.is_memory_short else PARKED_REFUSAL_BYTES
+        if owner > 0 and (full := {name for name, used in by_method.items() if used > limit}):
+            self.full[owner] = full
         else:
-            self.full.discard(owner)
+            self.full.pop(owner, None)
 
-    def has_room(self, user: int, size: int) -> bool:
+    def has_room(self, owner: int, method: str, size: int) -> bool:
         """Whether more can be kept. No number of other players can use up a user's reserve."""
-        used = size + (self._by_owner[user].total() if user in self._by_owner else 0)
-        if not user:
+        used = size + (self._by_owner[owner][method] if owner in self._by_owner else 0)
+        if owner <= 0:
             return used <= PARKED_BYTES
-        return used <= (PARKED_BYTES_PER_USER if self._of_users < PARKED_BYTES else PARKED_RESERVE_BYTES)
+        is_crowded = self._of_users[method] >= PARKED_BYTES
+        return used <= (PARKED_RESERVE_BYTES if is_crowded else PARKED_BYTES_PER_USER)
 
     def bar(self, user: int, method: str, now: float) -> None:
         """Note another group's report."""
@@ -61,5 +67,5 @@ class Backlog:
         """Return the methods for which a user or an object has too much work."""
         while self.remote and next(iter(self.remote.values()))[1] < now:
             del self.remote[next(iter(self.remote))]
-        local = {method for owner in (user, target) if owner in self.full for method in self._by_owner[owner]}
+        local = {method for owner in (user, target) for method in self.full.get(owner, ())}
         return local | self.remote[user][0] if user in self.remote else local

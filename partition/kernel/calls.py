@@ -19,12 +19,10 @@ from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.plugin import Result
-from connserver.plugin.http import Envelope
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.records import pack_record
 from partition.callbacks import policies
 from partition.callbacks.effects import Call, Caller, Outcome
-from partition.callbacks.http_results import is_body, is_error_response
 from partition.callbacks.invocation import Invocation, stored_call
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import Method, is_client_call
@@ -32,6 +30,7 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.footprints import compensates, footprint_of, has_committed
 from partition.kernel.late_refusals import LateRefusals
+from partition.kernel.moving_objects import MovingObjects
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
@@ -39,7 +38,8 @@ from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.kernel.work import Failure, Work
 from partition.messages.operations import CallObject, ObjectDeleted, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
-from partition.messages.world_operations import CallEntity
+from partition.messages.receivers import with_failures
+from partition.messages.results import as_received, as_sent, reports_failure
 
 CALLED: Final = "called"
 """In the footprint of a call: the changes of a further call that it has awaited."""
@@ -70,7 +70,7 @@ class Parked(msgspec.Struct):
 class Continuation(StoredRecord):
     """The stored callback that awaits a call's result. `parked` is set if it has failed.
 
-    `entity` is the ID of the entity whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
+    `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
     `cancelled` is the error that `question` gets instead of the result, because `then` will never run.
     """
 
@@ -82,20 +82,18 @@ class Continuation(StoredRecord):
     caller: Caller
     question: PendingRequest | None
     parked: Parked | None = None
-    entity: int = 0
+    moving_id: int = msgspec.field(default=0, name="entity")
     is_held: bool = False
     cancelled: Refusal | None = None
 
 
 class Calls:
-    """Sends calls, and executes incoming calls and results.
+    """Sends calls, and executes incoming calls and results."""
 
-    `has_moved` says whether an object that is not stored here exists elsewhere.
-    """
+    moving: MovingObjects
+    """Set by the feature whose objects move."""
 
-    def __init__(
-        self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes, has_moved: Callable[[int], bool]
-    ) -> None:
+    def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
         self.late_refusals = LateRefusals(outcomes.dispatcher)
         self.keyed_result: Signal[[PendingRequest, Return, bool]] = Signal()
         """A `then` of a request with an idempotency key has run: (request, result, whether it is parked)."""
@@ -107,7 +105,6 @@ class Calls:
         self._router = router
         self._outcomes = outcomes
         self._executor = outcomes.executor
-        self._has_moved = has_moved
         self._store = outcomes.dispatcher.store
         self._in_memory: dict[int, Callable[[Result, Return], None]] = {}
         self._by_origin: dict[int, set[int]] = {}
@@ -139,18 +136,20 @@ class Calls:
                     self._outcomes.dispatcher.report(
                         f"a parked `then` at {where} was only in memory, and is lost"
                     )
+                    lost = CallObject(record.origin, "then", {}, record.caller, 0)
+                    self._executor.list_lost(lost, "it was only in the memory of the former primary")
                 # Later, because plugins have no time limit or crash guard while the group loads.
                 self._router.send_later(oid, Return(oid, None, INTERRUPTED))
 
     def _index(self, oid: int, continuation: Continuation) -> None:
         if continuation.then:
-            self._by_origin.setdefault(continuation.entity or continuation.origin, set()).add(oid)
+            self._by_origin.setdefault(continuation.moving_id or continuation.origin, set()).add(oid)
 
     def _delete(self, oid: int, continuation: Continuation) -> None:
         self._objects.delete(oid, Continuation.KIND)
         if continuation.parked is not None:
             self._executor.retries.forget(oid)
-        if (oids := self._by_origin.get(origin := continuation.entity or continuation.origin)) is not None:
+        if (oids := self._by_origin.get(origin := continuation.moving_id or continuation.origin)) is not None:
             oids.discard(oid)
             if not oids:
                 del self._by_origin[origin]
@@ -200,12 +199,20 @@ class Calls:
     ) -> None:
         sensitive = tuple(sorted(call.sensitive)) if call.sensitive else ()
         operation = CallObject(
-            call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
+            call.target,
+            call.method,
+            call.arguments,
+            caller,
+            continuation,
+            call.named,
+            sensitive,
+            is_quiet=call.missing_ok,
+            missing_ok=call.missing_ok,
+            runs_once=call.runs_once,
+            sender=call.sender,
+            client_waits=call.deferred and continuation != 0 and caller.is_client,
+            position=call.position,
         )
-        if call.missing_ok or call.runs_once:
-            operation = replace(
-                operation, is_quiet=call.missing_ok, missing_ok=call.missing_ok, runs_once=call.runs_once
-            )
         method = self._outcomes.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
             self.borrowing.emit(method, operation, call, question)
@@ -230,13 +237,11 @@ class Calls:
         if not then and question is None:
             return 0
         oid = self._objects.allocate(partition_of(origin or (question.session if question else 0)))
-        entities = self._outcomes.plugins.entities
-        live = self._store.live(origin) if then and entities else None
-        entity = live.oid if live is not None and type(live) in entities else 0
         if then and origin not in self._store:  # the calling handler has deleted it
             continuation = Continuation(origin, "", {}, caller, question, cancelled=_missing(origin))
         else:
-            continuation = Continuation(origin, then, arguments, caller, question, entity=entity)
+            moving_id = self.moving.id_of(origin) if then else 0
+            continuation = Continuation(origin, then, arguments, caller, question, moving_id=moving_id)
         self._objects.put(oid, continuation)
         self._index(oid, continuation)
         return oid
@@ -256,10 +261,10 @@ class Calls:
         self._objects.delete(oid, Continuation.KIND)
 
     def _on_call(self, call: CallObject) -> None:
-        if call.target in self._store or not self._has_moved(call.target):
-            self.run(call, call.target, self._router.quarantined)
+        if call.target in self._store or not self.moving.is_away(call.target):
+            self.run(call, call.target, self._router.quarantined, call.failures)
         else:
-            self._router.execute(CallEntity(call), self._router.quarantined)
+            self._router.execute(self.moving.addressed(call), self._router.quarantined)
 
     def invocation(self, call: CallObject, me: int, result: Result | None = None) -> Invocation:
         """Return the invocation of a call on `me`, which is its target or the target's body."""
@@ -271,8 +276,8 @@ class Calls:
         invocation = self.invocation(call, me)
         if error is not None:
             invocation.error = error
-        again = call if me == call.target and not failures else CallEntity(call, me, failures=failures)
-        outcome = self._executor.execute(invocation, again)
+        again = call if me == call.target else self.moving.addressed(call, me)
+        outcome = self._executor.execute(invocation, with_failures(again, failures) if failures else again)
         if outcome is None:
             return
         if outcome.error is not None and outcome.error.error == "not_found" and me not in self._store:
@@ -293,6 +298,11 @@ class Calls:
             and not self._router.quarantined
         ):
             self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, outcome.error)
+        if request is None and (error := outcome.error) is not None:
+            if call.sensitive and outcome.failed:
+                self._executor.list_lost(call, "its sensitive arguments must not stay stored", error)
+            elif call.position and error.error == "not_found" and not outcome.is_raised:
+                self._executor.list_lost(call, "its object was deleted", error)
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
         """Apply the effects of a step of a call, and return its result unless the step has deferred it."""
@@ -302,15 +312,12 @@ class Calls:
             self._outcomes.apply_effects(outcome, caller, request)
             return
         self._outcomes.apply_effects(outcome, caller)
-        fails_late = bool(footprint) and (outcome.error is not None or is_error_response(outcome.result))
-        result = Return(
-            request.continuation,
-            outcome.result,
-            Refusal.of(outcome.error),
-            is_body=caller.http and is_body(outcome.result),
-            unchanged=not (footprint or outcome.is_durable),
-            is_partial=fails_late and (CALLED in footprint or not compensates(outcome, footprint, kinds)),
+        result = as_sent(
+            request.continuation, outcome, caller, unchanged=not (footprint or outcome.is_durable)
         )
+        if footprint and reports_failure(result):
+            is_partial = CALLED in footprint or not compensates(outcome, footprint, kinds)
+            result = replace(result, is_partial=is_partial)
         self._router.send(request.continuation, result)
 
     def on_return(self, result: Return, failures: int = 0, error: ClientError | None = None) -> None:
@@ -325,18 +332,17 @@ class Calls:
             on_result(Result.of(result.value, error_of(result.error)), result)
         elif result.is_parked:
             self._stall(oid, continuation, result.error)
-        elif continuation.entity and continuation.then and continuation.origin not in self._store:
-            self._follow_entity(continuation, result)
+        elif continuation.moving_id and continuation.then and continuation.origin not in self._store:
+            self._follow(continuation, result)
         else:
             self._continue(
                 _Then(oid, self, continuation, result, failures), error or self._router.quarantined
             )
 
     def _continue(self, work: _Then, error: ClientError | None) -> None:
-        continuation, result = work.continuation, work.result
+        continuation = work.continuation
         caller, question, then = continuation.caller, continuation.question, continuation.then
-        if caller.http and isinstance(result.value, dict) and not result.is_body:
-            result = work.result = replace(result, value=Envelope(result.value))
+        result = work.result = as_received(work.result, caller)
         if question is not None and question.continuation and has_committed(result):
             question = replace(question, footprint=question.footprint | {CALLED})
         if caller.action:
@@ -347,7 +353,7 @@ class Calls:
                 self._outcomes.dispatcher.plugins,
             )
             invocation = stored_call(
-                plugins, policies.THEN, then, continuation.origin, caller, continuation.arguments, given
+                plugins, policies.CALL, then, continuation.origin, caller, continuation.arguments, given
             )
             invocation.error = error or invocation.error
             if (outcome := self._executor.execute(invocation, work)) is None:
@@ -363,18 +369,16 @@ class Calls:
             self.late_refusals.check(then, continuation.origin, result, outcome)
         self._outcomes.apply(outcome, caller, question)
 
-    def _follow_entity(self, continuation: Continuation, result: Return) -> None:
-        """Send a continuation after the entity that has left its zone since it made the call."""
+    def _follow(self, continuation: Continuation, result: Return) -> None:
+        """Send a continuation after the object that has moved since it made the call."""
         self._delete(result.continuation, continuation)
         call = CallObject(
-            continuation.entity, continuation.then, continuation.arguments, continuation.caller, 0
+            continuation.moving_id, continuation.then, continuation.arguments, continuation.caller, 0
         )
-        self._router.send(call.target, CallEntity(call, result=result, question=continuation.question))
+        self.moving.send_then(call, result, continuation.question)
 
     def resume(self, body: int, then: CallObject, result: Return, question: PendingRequest | None) -> None:
-        """Run a continuation that has caught up with its entity. It is stored first, so that it can be
-        parked.
-        """
+        """Run a continuation that has caught up with its object. It is stored first, so it can be parked."""
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
         self.on_return(replace(result, continuation=oid))
 
@@ -446,6 +450,9 @@ class _Then(Work):
     def size(self) -> int:
         return len(pack_record(replace(self.continuation, parked=None))) + len(pack_record(self.result))
 
+    def plain_arguments(self) -> Fields:
+        return self.continuation.arguments
+
     def operation(self) -> Return:
         return self.result
 
@@ -474,7 +481,7 @@ def policy_of(call: CallObject) -> policies.Policy:
         return policies.ONCE
     if call.continuation or call.sensitive:  # sensitive arguments must not stay stored
         return policies.AWAITED_CALL
-    return policies.HOOK if call.is_hook else policies.CALL
+    return policies.STORED if call.is_hook else policies.CALL
 
 
 def _missing(oid: int) -> Refusal:

@@ -4,7 +4,7 @@ A caller passes an `Invocation`, which names its policy, and says how to come ba
 final outcome to apply, or None if the executor has kept the work for a later attempt.
 
 Invariant: stored work ends in one visible way. It commits, the game refuses it, its error reaches whatever
-awaits it, or it is parked. Work that has to be discarded is an incident.
+awaits it, or it is parked. Work that has to be discarded is an incident, and stays listed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
-from connserver.limits import DEFERRED_HANDLERS, HANDLER_RETRIES
+from connserver.limits import DEFERRED_HANDLERS
 from connserver.protocol.ids import format_oid, parse_oid, partition_of
 from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
@@ -32,18 +32,21 @@ from partition.kernel.backlog import ENTRY_BYTES
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.circuit_breaker import CircuitBreaker
 from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.discarded import DiscardedWork
 from partition.kernel.loans import Loans
 from partition.kernel.postponed import Delay, Postponed
 from partition.kernel.retries import Entry, Retries
 from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
-from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work, with_failures
-from partition.messages.operations import BacklogFull, Borrow, Operation, Refusal
-from partition.objects.memory import MemoryLimitReached
+from partition.kernel.verdicts import Cause, Verdict, cause_of, decide
+from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work
+from partition.messages.operations import BacklogFull, Borrow, CallObject, Operation, Refusal
+from partition.messages.receivers import call_of, with_failures, with_position
 from partition.objects.transaction import Blocked, ObjectLent
 
 RETRY_S: Final = Backoff(0.25, 2.0)
 MAX_REASON_CHARS: Final = 300
+NOT_RUN: Final = Refusal("conflict", "it had to wait, and has not run")
 
 Again: TypeAlias = Operation | Work
 """How to come back to a handler; see `partition.kernel.work`."""
@@ -60,7 +63,9 @@ class RequestMustWait(Exception):
 class Executor:
     """The only caller of `Dispatcher.attempt`. Kept work resumes as timed work, under a crash guard."""
 
-    def __init__(self, dispatcher: Dispatcher, objects: SystemObjects, router: CallRouter) -> None:
+    def __init__(
+        self, dispatcher: Dispatcher, objects: SystemObjects, router: CallRouter, first_partition: int
+    ) -> None:
         self.dispatcher = dispatcher
         self.entering: Signal[[int]] = Signal()
         """A handler is about to run in this partition. It has listeners only while they have work there."""
@@ -71,7 +76,9 @@ class Executor:
         self.loans = Loans(self._waiters, dispatcher.store)
         self.postponed = Postponed(objects.turn)
         self.retries = Retries(objects.turn)
+        self.discarded = DiscardedWork(objects, dispatcher, first_partition)
         self._backlog = self.retries.backlog
+        self._order = self.retries.order
         self._breaker = CircuitBreaker()
         router.handle(
             BacklogFull, lambda full: self._backlog.bar(full.user, full.method, self._turn.world_time)
@@ -80,6 +87,7 @@ class Executor:
     def load(self) -> None:
         """Load the loans and the stored operations. IDs ascend in the order of their arrival."""
         self.loans.load()
+        self.discarded.load()
         for record, waiter in self._objects.all(Waiter):
             work = StoredOperation(record, self._waiters, len(waiter.operation))
             if waiter.body:
@@ -100,6 +108,8 @@ class Executor:
 
     def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
         """Run a handler. Returns None if it will be repeated through `again`."""
+        if self._order.queues and self._queue(invocation, again):
+            return None
         if self._breaker.recent:
             self._apply_breaker(invocation, again)
         if self._backlog.full or self._backlog.remote:
@@ -114,7 +124,7 @@ class Executor:
         if isinstance(error, Blocked):
             is_kept = self._block(invocation, error, again)
         else:
-            is_kept = outcome.failed and invocation.policy.retries and self._fail(invocation, error, again)
+            is_kept = outcome.failed and invocation.policy.retries and self._fail(invocation, outcome, again)
         invocation.error = error
         return None if is_kept else outcome
 
@@ -135,7 +145,8 @@ class Executor:
         return outcome
 
     def _apply_backpressure(self, invocation: Invocation) -> None:
-        if invocation.caller.user and not (invocation.policy.retries or invocation.policy.is_begun):
+        policy = invocation.policy
+        if invocation.caller.user and not (policy.retries or policy.is_begun or policy.admits):
             invocation.barred = self._backlog.barred(
                 invocation.caller.user, invocation.me or 0, self._turn.world_time
             )
@@ -152,6 +163,7 @@ class Executor:
         if me is None or invocation.borrowed is not None:
             return None
         may_fail = policy.from_client or policy.on_failure is OnFailure.DROP
+        former = call_of(again)
         call = Call(
             target=self.dispatcher.public_id(me),
             origin=me,
@@ -163,6 +175,8 @@ class Executor:
             if needed.chunks
             else None,
             runs_once=not policy.retries,
+            sender=former.sender if former else 0,
+            position=former.position if former else 0,
         )
         if isinstance(again, Work):
             call = again.restarted(replace(call, failures=again.failures))
@@ -182,6 +196,7 @@ class Executor:
             return False
         if rule is WhenBlocked.DEFER and self.loans.queued(obstacle.oid) >= DEFERRED_HANDLERS:
             return False
+        again = self._positioned(again, invocation.partition)
         self.wait(obstacle, again, invocation.partition, is_awaited=rule is WhenBlocked.HOLD)
         return True
 
@@ -232,62 +247,135 @@ class Executor:
             return again
         return StoredOperation(self._waiters.add(partition, again), self._waiters)
 
+    # --- the order of calls ---
+
+    def _queue(self, invocation: Invocation, again: Again) -> bool:
+        """Queue a call behind an earlier one that is being retried, and return whether it has to wait."""
+        if (call := call_of(again)) is None or not call.sender or invocation.error is not None:
+            return False
+        name, partition = invocation.method.name, partition_of(invocation.me or 0)
+        position = _position_in(partition, call) or inf
+        if not self._order.must_wait(call.sender, call.target, name, position, self._turn.world_time):
+            return False
+        again = self._positioned(again, partition)
+        failure = self._failure(invocation, again, NOT_RUN)
+        return self._keep(self._unstored(again, partition, None), failure, is_new=True)
+
+    def _positioned(self, again: Again, partition: int) -> Again:
+        """Give a call its position, unless it has waited here before."""
+        call = call_of(again)
+        if isinstance(again, Work) or call is None or not call.sender or _position_in(partition, call):
+            return again
+        return with_position(again, self._objects.allocate(partition))
+
+    def object_moved(self, oid: int) -> None:
+        """Send the retried and queued calls after their target, where later calls would overtake them."""
+        entries = [entry for entry in self.retries.of_target(oid) if entry.failure.is_ordered]
+        for entry in sorted(entries, key=lambda entry: entry.failure.position):
+            self.retries.forget(entry.work.key)
+            self._waiters.resend(entry.work.key, entry.failures)
+
     # --- failures ---
 
-    def _fail(self, invocation: Invocation, error: ClientError, again: Again) -> bool:
-        """Retry or park a failed handler if its policy allows that, and return whether it does."""
-        name, caller, me = invocation.method.name, invocation.caller, invocation.me
-        resumed = self.retries.take_resumed(name)
+    def _fail(self, invocation: Invocation, outcome: Outcome, again: Again) -> bool:
+        """Carry out the verdict on a failed handler, and return whether its work is kept."""
+        name, error, call = invocation.method.name, Refusal.of(outcome.error), call_of(again)
+        assert error is not None
+        resumed, cause = self.retries.take_resumed(name), cause_of(outcome)
         count = 1 + (resumed.failures if resumed else getattr(again, "failures", 0))
-        is_timeout = error.error == "timeout"
-        if is_timeout and (resumed or count > 1):
-            self.retries.pause(name)
-        elif error.incident and not resumed:  # it has run
-            self._breaker.count(invocation, self._turn.world_time, is_timeout=is_timeout)
-        is_final = count > HANDLER_RETRIES or not (is_timeout or isinstance(error, MemoryLimitReached))
-        if is_final and invocation.policy.on_failure is not OnFailure.PARK:
-            return False
-        refusal = Refusal(
-            error.error, scrub(error.reason)[:MAX_REASON_CHARS], error.code, None, error.incident
-        )
-        target = self.dispatcher.public_id(me) if me else 0
-        borrowed = tuple(invocation.borrowed or ())
-        failure = Failure(name, target, caller.user, caller.name, refusal, count, is_final, borrowed)
-        work = again if isinstance(again, Work) else self._unstored(again, invocation.partition, resumed)
-        if work is not again and is_final and not (resumed or error.incident):
-            self.dispatcher.report(f"{name} is parked: {refusal.reason}")
-        return self._keep(work, failure, is_new=resumed is None and count == 1)
+        client_waits = call is not None and call.client_waits
+        verdict = decide(invocation.policy.on_failure, cause, count, client_waits=client_waits)
 
-    def _unstored(self, operation: Operation, partition: int, resumed: Entry | None) -> Work:
+        self._pace(invocation, error, is_repeated=resumed is not None or count > 1)
+        if verdict is not Verdict.RETRY and cause is not Cause.BUG:
+            self.retries.mark_failing(name)
+        if verdict is Verdict.REPLY:
+            return False
+
+        is_new = resumed.failure.is_queued if resumed else count == 1
+        if verdict is Verdict.PARK and is_new and not (error.incident or isinstance(again, Work)):
+            self.dispatcher.report(f"{name} is parked: {_reason(error)}")  # it could not even begin
+        again = self._positioned(again, invocation.partition)
+        failure = self._failure(invocation, again, error, count, is_parked=verdict is Verdict.PARK)
+        work = self._unstored(again, invocation.partition, resumed)
+        if not (is_kept := self._keep(work, failure, is_new=is_new)):
+            self._record_loss(work, failure, "too much work is parked already; see `cs-cluster call list`")
+        return is_kept
+
+    def _pace(self, invocation: Invocation, error: Refusal, *, is_repeated: bool) -> None:
+        """Limit the time that a failing method takes. Only a handler that has run has an incident."""
+        is_timeout = error.error == "timeout"
+        if is_repeated and is_timeout:
+            self.retries.pause(invocation.method.name)
+        elif error.incident and not is_repeated:
+            self._breaker.count(invocation, self._turn.world_time, is_timeout=is_timeout)
+
+    def _failure(
+        self, invocation: Invocation, again: Again, error: Refusal, count: int = 0, *, is_parked: bool = False
+    ) -> Failure:
+        caller, me, call = invocation.caller, invocation.me, call_of(again)
+        return Failure(
+            method=invocation.method.name,
+            target=self.dispatcher.public_id(me) if me else 0,
+            user=caller.user,
+            name=caller.name,
+            error=replace(error, reason=_reason(error), retry_after_ms=None),
+            count=count,
+            is_parked=is_parked,
+            borrowed=tuple(invocation.borrowed or ()),
+            sender=call.sender if call else 0,
+            position=call.position if call else 0,
+        )
+
+    def _unstored(self, again: Again, partition: int, resumed: Entry | None) -> Work:
         """An operation keeps its ID, by which operators and the crash guard know it."""
+        if isinstance(again, Work):
+            return again
         is_known = resumed is not None and isinstance(resumed.work, StoredOperation)
         record = resumed.work.key if resumed and is_known else self._objects.allocate(partition)
-        packed = pack_record(with_failures(operation, 0))
+        packed = pack_record(with_failures(again, 0))
         return StoredOperation(record, self._waiters, len(packed), packed)
 
     def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
-        user, memory = failure.user, self.dispatcher.memory
+        """Store work for its next attempt, unless it is new and the backlog has no room for it."""
+        user, method, memory = failure.user, failure.method, self.dispatcher.memory
         self._backlog.is_memory_short = memory is not None and not memory.has_room(self.dispatcher.store.size)
-        is_remote_flood = is_new and user in self._backlog.full and not self._router.is_local(user)
-        if is_remote_flood and self.dispatcher.level >= FeatureLevel.RETRIES:
-            self._router.send_volatile(user, BacklogFull(user, failure.method))
-        if is_new and not work.owner and not self._backlog.has_room(failure.user, work.size + ENTRY_BYTES):
-            self._report_discarded(failure, "too much work is parked already; see `cs-cluster call list`")
+        is_flood = is_new and method in self._backlog.full.get(user, ())
+        if is_flood and not self._router.is_local(user) and self.dispatcher.level >= FeatureLevel.RETRIES:
+            self._router.send_volatile(user, BacklogFull(user, method))
+        owner = self.retries.owner_of(work, failure)
+        if is_new and not work.owner and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
             return False
         work.store(failure)
-        self.retries.add(work, failure, work.period_s if failure.is_parked else RETRY_S.delay(failure.count))
+        delay_s = work.parked_for_s(self._turn.now) if failure.is_parked else RETRY_S.delay(failure.count)
+        self.retries.add(work, failure, delay_s)
         return True
 
+    # --- work that cannot run any more ---
+
     def discard(self, entry: Entry, reason: str, error: Refusal | None = None) -> None:
-        """Give up failed work that can no longer run."""
+        """Give up failed work."""
+        self._record_loss(entry.work, entry.failure, reason)
         self.retries.abandon(entry, error)
-        self._report_discarded(entry.failure, reason)
+
+    def list_lost(self, call: CallObject, reason: str, error: ClientError | None = None) -> None:
+        """List work that ends without an entry in `retries`. The caller reports the incident."""
+        caller, last = call.caller, Refusal.of(error) or NOT_RUN
+        last = replace(last, reason=_reason(last))
+        failure = Failure(call.method, call.target, caller.user, caller.name, last, 0, False)
+        self.discarded.add(failure, reason, call.plain_arguments)
 
     def object_deleted(self, oid: int) -> None:
         """Discard the failed work on an object, which must not run on a successor with the same name."""
         for entry in self.retries.of_target(oid):
-            error = Refusal("not_found", f"there is no object {format_oid(oid)}")
-            self.discard(entry, "its object was deleted", error)
+            if not entry.failure.is_queued:  # that is still on its way, and may create the object again
+                error = Refusal("not_found", f"there is no object {format_oid(oid)}")
+                self.discard(entry, "its object was deleted", error)
+
+    @property
+    def unresolved(self) -> int:
+        """How much work needs an operator's attention."""
+        return self.retries.parked + len(self.discarded)
 
     def parked(self, above: int = -1) -> Iterator[ParkedCall]:
         """Yield the parked work with higher IDs than `above`, in order."""
@@ -296,7 +384,8 @@ class Executor:
             name = row.object and self.dispatcher.user_name(parse_oid(row.object))
             yield replace(row, borrows=bool(method and method.signature.borrows), object_name=name or "")
 
-    def _report_discarded(self, failure: Failure, reason: str) -> None:
+    def _record_loss(self, work: Work, failure: Failure, reason: str) -> None:
+        self.discarded.add(failure, reason, work.plain_arguments(), work.KIND)
         where = f" at {format_oid(failure.target)}" if failure.target else ""
         self.dispatcher.report(
             f"{failure.method}{where} will not run again, because {reason}\n"
@@ -339,3 +428,12 @@ class Executor:
         self.loans.check_invariants()
         parked = [entry.work.key for entry in self.retries.entries.values() if entry.failure.is_parked]
         assert len(parked) == self.retries.parked and all(oid in self._objects for oid in parked)
+
+
+def _position_in(partition: int, call: CallObject) -> int:
+    """Positions are object IDs, which ascend only within a partition."""
+    return call.position if partition_of(call.position) == partition else 0
+
+
+def _reason(error: Refusal) -> str:
+    return scrub(error.reason)[:MAX_REASON_CHARS]

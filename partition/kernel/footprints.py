@@ -11,8 +11,8 @@ from typing import Final
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from partition.callbacks.effects import VOLATILE, Call, Outcome
-from partition.callbacks.http_results import is_error_response
 from partition.messages.operations import Return
+from partition.messages.results import reports_failure
 from partition.objects.kinds import Kinds
 from partition.objects.stored_form import read_fields
 
@@ -41,8 +41,7 @@ def compensates(outcome: Outcome, footprint: frozenset[str], kinds: Kinds) -> bo
 
 def has_committed(result: Return) -> bool:
     """Whether a call has made changes that sending it again would repeat."""
-    has_succeeded = result.error is None and not is_error_response(result.value)
-    return result.is_partial or (has_succeeded and not result.unchanged)
+    return result.is_partial or not (reports_failure(result) or result.unchanged)
 
 
 def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from math import inf
 from typing import Final
 
@@ -17,9 +16,6 @@ from partition.messages.operations import Return
 
 REPEAT_S: Final = 600.0
 """The shortest time between two reports of one `then`, because clients can provoke refusals at will."""
-
-PARTS: Final = "connserver.parts."
-"""The built-in parts refuse late only where that loses nothing, and a game could not change it."""
 
 
 class LateRefusals:
@@ -39,8 +35,8 @@ class LateRefusals:
         if dispatcher.level < FeatureLevel.CLUSTER_TIME:
             return  # the previous release does not say whether a call has changed anything
         method, now = dispatcher.plugins.internals[then], dispatcher.clock()
-        if str(inspect.unwrap(method.function).__module__).startswith(PARTS):
-            return
+        if method.is_built_in:
+            return  # it refuses late only where that loses nothing, and a game could not change it
         reported, at = self._reported.get(then, (None, -inf))
         if reported is method and now - at < REPEAT_S:  # a reload replaces the method
             return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
@@ -17,7 +17,7 @@ from partition.kernel.signals import Signal
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
-from partition.messages.pending_requests import PendingRequest, RequestSource
+from partition.messages.pending_requests import PendingRequest, RequestSource, RequestType
 
 E = TypeVar("E", bound=CallEffect)
 
@@ -87,7 +87,7 @@ class Outcomes:
         self._handlers[effect] = handler
 
     def handle_reply(
-        self, kind: Literal["http", "call"], handler: Callable[[Outcome, Caller, PendingRequest], None]
+        self, kind: RequestType, handler: Callable[[Outcome, Caller, PendingRequest], None]
     ) -> None:
         """Register the handler that answers one kind of request, and applies its effects."""
         assert kind not in self._repliers, kind
@@ -111,11 +111,8 @@ class Outcomes:
             self.apply_effects(outcome, caller)
             return
         writes = self._turn.writes
-        if request.kept_s:
-            # An HTTP request, which has no session to cache its reply.
-            self._repliers["http"](outcome, caller, request)
-        elif request.continuation:
-            self._repliers["call"](outcome, caller, request)
+        if (kind := request.kind) != "session":
+            self._repliers[kind](outcome, caller, request)
         else:
             if outcome.deferred:
                 # Work on a thread is lost in a crash, so the request must then be able to run again.

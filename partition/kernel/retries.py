@@ -2,8 +2,9 @@
 
 This is only an index. Each piece of work is stored by its owner, which adds it again after a failover.
 
-Invariant: failed work holds no loan, and no handler queues behind it. A method that keeps exceeding
-its time limit pauses between retries, so that a backlog of endless loops cannot occupy the worker.
+Invariant: failed work holds no loan, and only its sender's later calls queue behind it; see `call_order`.
+Those are entries too. A method that keeps exceeding its time limit pauses between retries, so that a backlog
+of endless loops cannot occupy the worker.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from msgspec import Struct
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.errors import NotFound
 from connserver.protocol.ids import format_oid
-from partition.kernel.backlog import ENTRY_BYTES, Backlog
+from partition.kernel.backlog import ENTRY_BYTES, QUEUED, Backlog
+from partition.kernel.call_order import CallOrder
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.work import Failure, Work
@@ -38,6 +40,8 @@ class Entry(Struct, eq=False):
     owner: int
     size: int
     failures: int
+    is_behind: bool = False
+    """Whether it is due, and awaits only the removal of an earlier call."""
 
 
 class Retries:
@@ -47,6 +51,7 @@ class Retries:
         self.due = inf
         self.parked = 0
         self.backlog = Backlog()
+        self.order = CallOrder()
         self.entries: dict[Hashable, Entry] = {}
         self.resumed: Entry | None = None
         """The entry whose work is running."""
@@ -65,14 +70,47 @@ class Retries:
         """Index failed work, which runs again after a delay."""
         self.forget(work.key)
         size = work.size
-        entry = Entry(work, failure, work.owner or failure.user, size and size + ENTRY_BYTES, failure.count)
+        entry = Entry(work, failure, self.owner_of(work, failure), size and size + ENTRY_BYTES, failure.count)
         self.entries[work.key] = self._by_target.setdefault(failure.target, {})[work.key] = entry
         self._count(entry, 1)
-        if delay_s < inf:
-            heappush(self._delayed, (self._turn.world_time + delay_s, next(self._serials), entry))
-            self.due = min(self.due, self._delayed[0][0])
-            if len(self._delayed) > 2 * len(self.entries) + MAX_STALE_ENTRIES:  # those of replaced timers
-                self._delayed = sorted(item for item in self._delayed if self._is_current(item[2]))
+        if failure.is_ordered:
+            self.order.add(work.key, failure)
+        if failure.is_queued and self._must_wait(failure):
+            entry.is_behind = True
+        elif delay_s < inf:
+            self._schedule(entry, self._turn.world_time + delay_s)
+
+    def owner_of(self, work: Work, failure: Failure) -> int:
+        """Return for whom work counts in the backlog."""
+        if failure.is_queued and not self.order.is_failing(failure.method, self._turn.world_time):
+            return QUEUED
+        return work.owner or failure.user
+
+    def _schedule(self, entry: Entry, due: float) -> None:
+        entry.is_behind = False
+        heappush(self._delayed, (due, next(self._serials), entry))
+        self.due = min(self.due, due)
+        if len(self._delayed) > 2 * len(self.entries) + MAX_STALE_ENTRIES:  # those of replaced timers
+            self._delayed = sorted(item for item in self._delayed if self._is_current(item[2]))
+
+    def _must_wait(self, call: Failure) -> bool:
+        now = self._turn.world_time
+        return call.is_ordered and self.order.must_wait(
+            call.sender, call.target, call.method, call.position, now
+        )
+
+    def _advance(self, sender: int, target: int) -> None:
+        """Schedule the calls of a queue that no longer have to wait."""
+        for entry in map(self.entries.__getitem__, self.order.heads(sender, target)):
+            if entry.is_behind and not self._must_wait(entry.failure):
+                self._schedule(entry, -inf)
+
+    def mark_failing(self, method: str) -> None:
+        """Let other methods' calls overtake a method, because one of its calls has used up its retries."""
+        was_failing = self.order.is_failing(method, self._turn.world_time)
+        self.order.failed_at[method] = self._turn.world_time
+        for sender, target in () if was_failing else self.order.queues:
+            self._advance(sender, target)
 
     def _is_current(self, entry: Entry) -> bool:
         return self.entries.get(entry.work.key) is entry
@@ -88,11 +126,15 @@ class Retries:
             del (of_target := self._by_target[entry.failure.target])[key]
             if not of_target:
                 del self._by_target[entry.failure.target]
+            if entry.failure.is_ordered:
+                self.order.remove(entry.work.key, entry.failure)
+                self._advance(entry.failure.sender, entry.failure.target)
 
     def _count(self, entry: Entry, sign: int) -> None:
         failure = entry.failure
         self.parked += sign * failure.is_parked
-        self.backlog.count(entry.owner, failure.method, sign * entry.size, is_user=bool(failure.user))
+        is_user = bool(failure.user) and entry.owner != QUEUED
+        self.backlog.count(entry.owner, failure.method, sign * entry.size, is_user=is_user)
 
     def of_target(self, target: int) -> list[Entry]:
         """Return the failed work on an object, the oldest first."""
@@ -109,11 +151,11 @@ class Retries:
     def release(self) -> None:
         """Start all work over, in the order of its failures, because the code has changed."""
         self._delayed, self._ready, self._paused_until = [], {}, {}
+        self.order.failed_at.clear()
         for entry in self.entries.values():
             if not entry.work.needs_operator(entry.failure):
                 entry.failures = 0
-                self._delayed.append((-inf, next(self._serials), entry))
-                self.due = -inf
+                self._schedule(entry, -inf)
 
     def pause(self, method: str) -> None:
         """Delay the retries of a method, because one of them has exceeded the time limit."""
@@ -123,7 +165,9 @@ class Retries:
         """Resume the work that has been due the longest, unless its method is paused."""
         entry = self._take_due(self._turn.world_time)
         if entry is not None and self._is_current(entry):
-            self.resume(entry, guard)
+            entry.is_behind = self._must_wait(entry.failure)
+            if not entry.is_behind:
+                self.resume(entry, guard)
         pauses = (self._paused_until.get(method, -inf) for method in self._ready)
         self.due = min(self._delayed[0][0] if self._delayed else inf, min(pauses, default=inf))
 
@@ -138,7 +182,11 @@ class Retries:
         _, _, entry = heappop(self._delayed)
         if self._paused_until.get(entry.failure.method, -inf) <= now:
             return entry
-        self._ready.setdefault(entry.failure.method, deque()).append(entry)
+        queue = self._ready.setdefault(entry.failure.method, deque())
+        if entry.failures > 1 and not self.order.is_failing(entry.failure.method, now):
+            queue.appendleft(entry)  # so that an endless loop is recognized in seconds, however many call it
+        else:
+            queue.append(entry)
         return None
 
     def resume(self, entry: Entry, guard: CrashGuard) -> None:
@@ -174,18 +222,4 @@ class Retries:
         parked = (entry.work.key for entry in self.entries.values() if entry.failure.is_parked)
         for oid in sorted(oid for oid in parked if oid > above):
             work, failure = self.entries[oid].work, self.entries[oid].failure
-            row = ParkedCall(
-                call=format_oid(oid),
-                object=format_oid(failure.target) if failure.target else "",
-                then="",
-                user=failure.name,
-                incident=failure.error.incident or "",
-                reason=failure.error.reason,
-                job="",
-                job_id="",
-                kind=work.KIND,
-                method=failure.method,
-                borrows=False,
-                object_name="",
-            )
-            yield work.describe(row)
+            yield work.describe(failure.describe(oid, work.KIND))

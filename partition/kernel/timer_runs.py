@@ -11,7 +11,6 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
@@ -20,10 +19,12 @@ from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome, Se
 from partition.callbacks.invocation import Invocation, stored_call
 from partition.callbacks.policies import TIMER
 from partition.kernel.call_routing import CallRouter
+from partition.kernel.calls import Calls
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
+from partition.kernel.system_objects import Fields
 from partition.kernel.timers import Timer, Timers
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.work import Failure, Work
@@ -32,17 +33,22 @@ from partition.messages.pending_requests import PendingRequest
 
 MIN_PARKED_PERIOD_S: Final = 60.0
 """A repeating timer goes on while it is parked, but not more often than this."""
+ROUNDING_S: Final = 0.001
+"""Retries count in world time. One that came just before its period would be followed by a second run."""
 UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument", "quarantined"})
 
 
 class TimerRuns:
     """Passes timers to the executor."""
 
-    def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
+    def __init__(
+        self, timers: Timers, calls: Calls, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder
+    ) -> None:
         self.timers = timers
         self.dispatcher = outcomes.dispatcher
         self.was_set: Signal[[int, str]] = Signal()
         """A handler has set or cancelled the timer with this object and name."""
+        self._calls = calls
         self._outcomes = outcomes
         self._running: Timer | None = None
         self._router = router
@@ -89,8 +95,7 @@ class TimerRuns:
         # The key includes the version, so that a fixed plugin may run the timer again.
         key = key_of("timer", format_oid(timer.oid), method.plugin, method.version)
         invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
-        if invocation.error is None and dispatcher.plugins.worlds:
-            invocation.error = self._missing_map(timer)
+        invocation.error = invocation.error or self._calls.moving.unavailable(timer.target)
         if (outcome := self.attempt(timer, invocation, failures)) is None:
             return
         # Undo expects a timer to be consumed in the first transaction of its action.
@@ -100,12 +105,6 @@ class TimerRuns:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None and timer.target in dispatcher.store:
             dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
-
-    def _missing_map(self, timer: Timer) -> ClientError | None:
-        zones = self.dispatcher.zones
-        if zones is None or not (reason := zones.missing_map(timer.target)):
-            return None
-        return ClientError("unknown_method", f"{reason}; the timer waits until that map returns")
 
     def attempt(self, timer: Timer, invocation: Invocation, failures: int) -> Outcome | None:
         """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
@@ -143,12 +142,11 @@ class TimerRuns:
                 self.dispatcher.causes.add(SYSTEM_CALLER, "call.abandon")
 
     def _next_run(self, timer: Timer) -> SetTimer:
-        periods = max((self._turn.now - timer.due) // timer.every_s + 1, 1)
         return SetTimer(
             oid=timer.target,
             name=timer.name,
             method=timer.method,
-            due=timer.due + timer.every_s * periods,
+            due=timer.first_after(max(self._turn.now, timer.due)),
             arguments=timer.arguments,
             every_s=timer.every_s,
         )
@@ -185,9 +183,13 @@ class _DueTimer(Work):
     def owner(self) -> int:
         return self.timer.target
 
-    @property
-    def period_s(self) -> float:
-        return max(self.timer.every_s or inf, MIN_PARKED_PERIOD_S)
+    def parked_for_s(self, now: float) -> float:
+        if not (period_s := self.timer.every_s):
+            return inf
+        return self.timer.first_after(now + max(MIN_PARKED_PERIOD_S - period_s, 0.0)) - now + ROUNDING_S
+
+    def plain_arguments(self) -> Fields:
+        return self.timer.arguments
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         if self.runs.timers.is_current(self.timer):

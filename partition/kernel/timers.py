@@ -11,13 +11,15 @@ from operator import itemgetter
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
+from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SetTimer
 from partition.kernel.retries import Retries
 from partition.kernel.scans import Scan, Scans
 from partition.kernel.system_objects import SystemObjects
-from partition.objects.due_times import DueTimes
+from partition.objects.due_times import set_after
 from partition.objects.kinds import TIMER
 
 MAX_STALE_ENTRIES = 1_024
@@ -30,7 +32,10 @@ _required_fields = itemgetter("target", "name", "method", "due", "arguments")
 
 
 class Timer(Struct, frozen=True):
-    """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`."""
+    """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`.
+
+    `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
+    """
 
     oid: int
     target: int
@@ -39,6 +44,11 @@ class Timer(Struct, frozen=True):
     due: float
     arguments: Message
     every_s: float = 0.0
+    in_period: bool = False
+
+    def first_after(self, time: float) -> float:
+        """Return the first time after this one that fits the rhythm of a repeating timer."""
+        return self.due + self.every_s * ((time - self.due) // self.every_s + 1)
 
 
 def _stored(timer: Timer) -> Message:
@@ -49,6 +59,8 @@ def _stored(timer: Timer) -> Message:
         "due": timer.due,
         "arguments": timer.arguments,
     }
+    if timer.in_period:
+        stored["in_period"] = True
     return {**stored, "every_s": timer.every_s} if timer.every_s else stored
 
 
@@ -60,11 +72,14 @@ class Timers:
     time with its local id 0, which sorts before its timers.
     """
 
-    def __init__(self, objects: SystemObjects, retries: Retries, due_times: DueTimes, scans: Scans) -> None:
+    def __init__(
+        self, objects: SystemObjects, retries: Retries, dispatcher: Dispatcher, scans: Scans
+    ) -> None:
         self._scans = scans
         self._retries = retries
         self._objects = objects
-        self._due_times = due_times
+        self._dispatcher = dispatcher
+        due_times = self._due_times = dispatcher.store.due_times
         self._by_target: dict[int, dict[str, Timer]] = {}
         self._by_oid: dict[int, Timer] = {}
         self._by_partition: dict[int, set[int]] = {}
@@ -82,9 +97,25 @@ class Timers:
 
     def load(self) -> None:
         """Load the due times from the group's objects."""
-        self._unread = self._due_times.by_partition(self._objects.on_progress)
+        spans, now = self._due_times.by_partition(self._objects.on_progress), self._objects.turn.now
+        self._unread = {partition: span.first_due for partition, span in spans.items()}
         self._rebuild_queue()
         self._scans.start("timers", self._read_large_partitions())
+        ahead = [partition for partition, span in spans.items() if span.set_after > now]
+        self._scans.start("timers ahead", self._bring_back(ahead))
+
+    def _bring_back(self, partitions: list[int]) -> Scan:
+        """Reschedule the repeating timers that last ran while the clock was ahead.
+
+        A group loads again whenever the time is set.
+        """
+        for partition in partitions:
+            self._read_partition(partition)
+            for oid in sorted(self._by_partition.get(partition, ())):
+                timer, now = self._get(oid), self._objects.turn.now
+                if timer is not None and timer.in_period and set_after(timer.due, timer.every_s) > now:
+                    self._put(replace(timer, due=timer.first_after(now)))
+                yield 1
 
     def _read_large_partitions(self) -> Scan:
         """Decode the timers that are never dropped. Otherwise new data could take the memory they need."""
@@ -102,7 +133,8 @@ class Timers:
                 method = sys.intern(method)  # or a new primary would need more memory than the former
             except (KeyError, TypeError):
                 continue  # damaged
-            self._index(Timer(oid, target, name, method, due, arguments, stored.get("every_s", 0.0)))
+            repeats = stored.get("every_s", 0.0), "in_period" in stored
+            self._index(Timer(oid, target, name, method, due, arguments, *repeats))
             heapq.heappush(self._queue, (due, oid))
         del self._unread[partition]
         self._idle.discard(partition)
@@ -140,16 +172,19 @@ class Timers:
         timer = Timer(
             oid, change.oid, change.name, change.method, change.due, change.arguments, change.every_s
         )
-        self._objects.write(oid, TIMER, _stored(timer))
+        if timer.every_s and self._dispatcher.level >= FeatureLevel.UPDATES:
+            timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
+        self._put(timer)
+
+    def _put(self, timer: Timer) -> None:
+        self._objects.write(timer.oid, TIMER, _stored(timer))
         self._add(timer)
 
     def delay(self, targets: Set[int], since: float, seconds: float) -> None:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
         for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
             self._read_partition(partition_of(timer.oid))
-            later = replace(timer, due=timer.due + seconds)
-            self._objects.write(later.oid, TIMER, _stored(later))
-            self._add(later)
+            self._put(replace(timer, due=timer.due + seconds))
 
     def of_objects(self, targets: Set[int]) -> list[Timer]:
         """Return the pending timers of these objects."""

@@ -14,20 +14,22 @@ from msgspec import Struct
 
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.protocol.ids import format_oid
-from connserver.protocol.records import Record, pack_record, replace
+from connserver.protocol.records import Record, pack_record
 from partition.callbacks.effects import Call
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.suspects import key_of
-from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.messages.decoding import read_operation
-from partition.messages.operations import Borrow, Operation, Refusal
-from partition.messages.receivers import notices_of, receiver_of
-from partition.messages.world_operations import CallEntity
+from partition.messages.operations import Operation, Refusal
+from partition.messages.receivers import call_of, notices_of, receiver_of, with_failures
 
 
 class Failure(Record, omit_defaults=True):
-    """The `count`th failure in a row of `method` on the object `target`, for the user with this `name`."""
+    """The `count`th failure in a row of `method` on the object `target`, for the user with this `name`.
+
+    A call with a `count` of 0 has not run yet, but is queued. For `sender` and `position`, see `call_order`.
+    """
 
     method: str
     target: int
@@ -37,6 +39,35 @@ class Failure(Record, omit_defaults=True):
     count: int
     is_parked: bool
     borrowed: tuple[int, ...] = ()
+    sender: int = 0
+    position: int = 0
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether later calls wait for it."""
+        return bool(self.sender) and not self.is_parked
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether it only waits for an earlier call."""
+        return self.is_ordered and not self.count
+
+    def describe(self, oid: int, kind: str) -> ParkedCall:
+        """Return what operators see of the work with this ID."""
+        return ParkedCall(
+            call=format_oid(oid),
+            object=format_oid(self.target) if self.target else "",
+            then="",
+            user=self.name,
+            incident=self.error.incident or "",
+            reason=self.error.reason,
+            job="",
+            job_id="",
+            kind=kind,
+            method=self.method,
+            borrows=False,
+            object_name="",
+        )
 
 
 class Work(Struct, eq=False):
@@ -61,10 +92,13 @@ class Work(Struct, eq=False):
         """The object for which its size counts instead of a user, or 0. Such work is always kept."""
         return 0
 
-    @property
-    def period_s(self) -> float:
-        """After how long it is tried again although it is parked."""
+    def parked_for_s(self, now: float) -> float:
+        """Return after how long it is tried again although it is parked."""
         return inf
+
+    def plain_arguments(self) -> Fields:
+        """Return the arguments that may stay stored after it is discarded."""
+        return {}
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         """Pass the work to the executor again. Unless it waits as an `operation`, it must define this."""
@@ -132,16 +166,14 @@ class Waiters:
 
     def resume(self, record: int, guard: CrashGuard, failures: int = 0) -> None:
         """Execute a stored operation."""
-        operation = self._take(record)
-        if failures:
-            operation = with_failures(operation, failures)
+        operation = self._take(record, failures)
         self._router.execute(
             operation, guarded(guard, key_of("waiter", format_oid(record)), operation.called)
         )
 
-    def resend(self, record: int) -> None:
+    def resend(self, record: int, failures: int = 0) -> None:
         """Send a stored operation to its receiver again."""
-        operation = self._take(record)
+        operation = self._take(record, failures)
         self._router.send(receiver_of(operation) or record, operation)
 
     def abandon(self, record: int, error: Refusal) -> None:
@@ -155,15 +187,10 @@ class Waiters:
         assert waiter is not None
         return read_operation(waiter.operation)
 
-    def _take(self, record: int) -> Operation:
+    def _take(self, record: int, failures: int = 0) -> Operation:
         operation = self.read(record)
         self.objects.delete(record, Waiter.KIND)
-        return operation
-
-
-def with_failures(operation: Operation, failures: int) -> Operation:
-    """Set the count of an operation that may visit other groups before it fails again."""
-    return replace(operation, failures=failures) if isinstance(operation, Borrow | CallEntity) else operation
+        return with_failures(operation, failures) if failures else operation
 
 
 class StoredOperation(Work):
@@ -177,6 +204,11 @@ class StoredOperation(Work):
     def size(self) -> int:
         """See `Work`."""
         return self.length
+
+    def plain_arguments(self) -> Fields:
+        """See `Work`."""
+        call = call_of(read_operation(self.packed) if self.packed else self.waiters.read(self.key))
+        return {} if call is None else call.plain_arguments
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         """See `Work`."""

@@ -435,7 +435,9 @@ class CallObject(Operation, tag="call"):
 
     For `named` and `sensitive`, see `Call`. Earlier releases ignore them. `is_quiet`: the server has made the
     call for a handler that had to wait, so a missing target is no mistake. For the previous release, it
-    is also set with `missing_ok`. `is_hook` and `runs_once` select the policies HOOK and ONCE.
+    is also set with `missing_ok`. `is_hook` and `runs_once` select the policies STORED and ONCE.
+    For `sender` and `position`, see `partition.kernel.call_order`; a call without a sender has no order.
+    `failures`: how many attempts in a row had failed when it last had to wait or move.
     """
 
     target: int
@@ -449,6 +451,15 @@ class CallObject(Operation, tag="call"):
     missing_ok: bool = False
     is_hook: bool = False
     runs_once: bool = False
+    sender: int = 0
+    client_waits: bool = False
+    position: int = 0
+    failures: int = 0
+
+    @property
+    def plain_arguments(self) -> Fields:
+        """The arguments that are not sensitive."""
+        return {name: value for name, value in self.arguments.items() if name not in self.sensitive}
 
 
 class Return(Operation, tag="result"):

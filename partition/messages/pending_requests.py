@@ -8,7 +8,7 @@ Invariant: a request gets exactly one reply, and that reply is stored.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -23,6 +23,8 @@ sequence).
 
 RequestKey = int | RequestSource
 """The identity of a request within its session: the client's integer id, or else its source."""
+
+RequestType = Literal["session", "http", "call"]
 
 UNKEYED_RETENTION_S: Final = 600
 """How long to store the answer to an HTTP request without a key. Only a gateway repeats such a request, after
@@ -57,6 +59,11 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     def of_call(continuation: int) -> PendingRequest:
         """Return the request of a `ctx.call` whose result this continuation awaits."""
         return PendingRequest(0, 0, (0, 0, 0), "", None, continuation=continuation)
+
+    @property
+    def kind(self) -> RequestType:
+        """Who has sent the request. The encoding has no field for that."""
+        return "http" if self.kept_s else "call" if self.continuation else "session"
 
     @property
     def has_key(self) -> bool:

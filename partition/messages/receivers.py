@@ -81,10 +81,31 @@ def receiver_of(operation: op.Operation) -> int | None:
             return None
 
 
+def call_of(operation: object) -> op.CallObject | None:
+    """Return the call that an operation is or carries."""
+    if isinstance(operation, op.Borrow | world.CallEntity):
+        return operation.call
+    return operation if isinstance(operation, op.CallObject) else None
+
+
+def with_position(operation: op.Operation, position: int) -> op.Operation:
+    """Set the position of the `call_of` an operation."""
+    if isinstance(operation, op.Borrow | world.CallEntity):
+        return replace(operation, call=replace(operation.call, position=position))
+    assert isinstance(operation, op.CallObject)
+    return replace(operation, position=position)
+
+
+def with_failures(operation: op.Operation, failures: int) -> op.Operation:
+    """Set the count of an operation that may wait, or visit other groups, before it fails again."""
+    if isinstance(operation, op.CallObject | op.Borrow | world.CallEntity):
+        return replace(operation, failures=failures)
+    return operation
+
+
 def notices_of(operation: op.Operation, error: op.Refusal) -> Iterator[op.Operation]:
     """Yield the operations for those who await an operation that is given up."""
-    call = operation.call if isinstance(operation, op.Borrow | world.CallEntity) else operation
-    if isinstance(call, op.CallObject) and call.continuation:
+    if (call := call_of(operation)) is not None and call.continuation:
         is_tolerated = call.missing_ok and error.error == "not_found"
         yield op.Return(call.continuation, None, None if is_tolerated else error, unchanged=True)
     if isinstance(operation, op.Borrow | op.RoomHook) and operation.room:

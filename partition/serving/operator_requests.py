@@ -212,7 +212,8 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
 
 
 def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: float) -> objects.ParkedCallPage:
-    calls = list(islice(group.executor.parked(_cursor(request.after)), ADMIN_ROWS + 1))
+    describe = group.executor.discarded.describe if request.discarded else group.executor.parked
+    calls = list(islice(describe(_cursor(request.after)), ADMIN_ROWS + 1))
     rows = calls[:ADMIN_ROWS]
     return objects.ParkedCallPage(rows, next=rows[-1].call if len(calls) > len(rows) else "")
 

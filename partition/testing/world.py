@@ -152,6 +152,11 @@ class TestWorld:
         return [row for group in self._cluster.groups for row in group.executor.parked()]
 
     @property
+    def discarded(self) -> list[ParkedCall]:
+        """The failed work that can no longer run. A row is as in `parked`, with the cause in `discarded`."""
+        return [row for group in self._cluster.groups for row in group.executor.discarded.describe()]
+
+    @property
     def logged(self) -> list[tuple[str, str, dict[str, Any]]]:
         """The entries that plugins have logged, as `(level, text, facts)` tuples."""
         return self._cluster.logged

@@ -224,7 +224,10 @@ class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
 
 
 class ParkedCall(AdminRecord):
-    """Work whose `method` has failed on `object`. Its `kind` is "call", "then", "timer" or "job"."""
+    """Work whose `method` has failed on `object`. Its `kind` is "call", "then", "timer" or "job".
+
+    Work that can no longer run has the reason in `discarded`, a Unix time, and its `arguments`.
+    """
 
     call: str
     object: str
@@ -238,6 +241,9 @@ class ParkedCall(AdminRecord):
     method: str = fallback("")
     borrows: bool = fallback(False)
     object_name: str = fallback("")
+    discarded: str = ""
+    discarded_at: float = 0.0
+    arguments: str = ""
 
 
 class ParkedCallPage(Page[ParkedCall]):
@@ -247,11 +253,12 @@ class ParkedCallPage(Page[ParkedCall]):
 
 
 class ListParkedCalls(Request[ParkedCallPage]):
-    """List the parked calls of a group."""
+    """List the parked calls of a group, or the discarded ones. Release 0.6.0 ignores `discarded`."""
 
     command = Command("worker.parked", RunsOn.PRIMARY, mutates=False)
     group: int
     after: OidCursor = ""
+    discarded: bool = False
 
 
 class RetryCall(Request[Empty]):

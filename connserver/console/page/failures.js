@@ -50,6 +50,24 @@ const Parked = ({ calls, refresh }) => calls.length > 0 && html`
     <${Table} caption="Parked calls" head=${["handler or job", "user", "error", ""]} rows=${calls.map((parked) => parkedRow(parked, refresh))} />
   </section>`;
 
+const REMOVE = { title: "Remove this entry?", text: "Nothing else says what the player is owed.", button: "Remove" };
+
+const discardedRow = ({ call, method, arguments: given, object, object_name, user, discarded }, refresh) => ({
+  key: call,
+  cells: [
+    `${method}(${given})`, object_name || object, user || "server", discarded,
+    html`<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Remove ${method} for ${user || "server"}`} ask=${REMOVE}
+      done=${() => "The entry was removed."} then=${refresh}>Remove…<//>`,
+  ],
+});
+
+const Discarded = ({ calls, refresh }) => calls.length > 0 && html`
+  <section aria-labelledby="discarded">
+    <h2 id="discarded">Discarded work</h2>
+    <p>This work has failed, and can no longer run. Compensate the players, and then remove it.</p>
+    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${calls.map((each) => discardedRow(each, refresh))} />
+  </section>`;
+
 const CANCELLED = "The game receives the error code “cancelled”. Running jobs are not affected.";
 
 const waitingRow = ({ call, job, job_id, user, state }, refresh) => {
@@ -84,7 +102,8 @@ export const Failures = () => html`
   <${Subscribe} cell=${live}>${({ status }) => html`
     <${ActiveAlerts} alerts=${(status?.alerts ?? []).filter(({ about }) => about.startsWith("plugin:"))} />`}<//>
   ${may("call.list") && html`
-    <${Answer} operation="call.list" every=${POLL_MS}>${({ calls }, refresh) => html`<${Parked} calls=${calls} refresh=${refresh} />`}<//>`}
+    <${Answer} operation="call.list" every=${POLL_MS}>${({ calls, discarded = [] }, refresh) => html`
+      <${Parked} calls=${calls} refresh=${refresh} /><${Discarded} calls=${discarded} refresh=${refresh} />`}<//>`}
   <section aria-labelledby="incidents">
     <h2 id="incidents">Incidents</h2>
     <${Answer} operation="incident.list" with=${{ limit: MAX_INCIDENTS }} every=${POLL_MS}>${({ incidents, missing = [] }) => html`

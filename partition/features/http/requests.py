@@ -173,7 +173,7 @@ class HttpRequests:
         group, selection = self._group, dict[str, Any]()
         if route is not None:
             choice = Invocation(
-                policies.HTTP_CHOICE, route.choose, None, SYSTEM_CALLER, partition=group.first_partition
+                policies.REQUEST, route.choose, None, SYSTEM_CALLER, partition=group.first_partition
             )
             choice.positional = [_plugin_request(http_call)]
             outcome = group.executor.execute_now(choice)

@@ -4,7 +4,8 @@ A hook that has to wait or has failed is stored, and counts among its room's `tr
 room from ending. The room itself goes on.
 
 Invariant: a failed hook never runs after a later one about the same member. A late `on_leave` would otherwise
-unseat a player who has joined again. It gets a last attempt before the later hook, and is then discarded.
+unseat a player who has joined again. It gets a last attempt before the later hook, and is then left to
+an operator, as discarded work.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from connserver.protocol.records import replace
 from connserver.protocol.references import Ref
 from partition.callbacks.effects import Caller
 from partition.callbacks.invocation import Invocation, missing_method
-from partition.callbacks.policies import BEST_EFFORT, ROOM_HOOK
+from partition.callbacks.policies import BEST_EFFORT, STORED
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import Seats
@@ -24,7 +25,7 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import NoCrashGuard, quarantine_error
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.retries import Entry
-from partition.messages.operations import ReleaseRoom, RoomHook, StoredMember
+from partition.messages.operations import CallObject, ReleaseRoom, RoomHook, StoredMember
 from partition.objects.transaction import Blocked
 
 
@@ -61,6 +62,8 @@ class RoomHooks:
             self._outcomes.dispatcher.report(
                 f"on_leave of {room.name} will not run, because its member is back"
             )
+            lost = CallObject(room.object, f"{room.kind}.on_leave", {}, _caller_of(hook), 0)
+            self._executor.list_lost(lost, f"its member is back in {room.name}")
         else:
             self._attempt(room, hook, self._router.quarantined is not None)
         self._router.send(room.oid, ReleaseRoom(room.name))
@@ -71,9 +74,9 @@ class RoomHooks:
             return
         method = missing_method(f"{room.kind}.{hook.name}") if kind is None else kind.hooks[hook.name]
         members = () if hook.member is None else (_member(hook.member, hook.user),)
-        caller = Caller(user=hook.user, session=0, name=members[0].name if members else "", roles=frozenset())
+        caller = _caller_of(hook)
         invocation = Invocation(
-            ROOM_HOOK if can_store else BEST_EFFORT, method, room.object, caller, {}, members
+            STORED if can_store else BEST_EFFORT, method, room.object, caller, {}, members
         )
         if kind is None:
             invocation.error = ClientError("unknown_method", f"no attached plugin has the room {room.kind}")
@@ -124,6 +127,10 @@ class RoomHooks:
         for entry in parked:
             self._executor.discard(entry, f"a new room needs the name {room.name}")
         return bool(parked)
+
+
+def _caller_of(hook: RoomHook) -> Caller:
+    return Caller(user=hook.user, session=0, name=hook.member.name if hook.member else "", roles=frozenset())
 
 
 def _stored(member: Member) -> StoredMember:

@@ -101,7 +101,7 @@ class RoomRequests:
             self._outcomes.apply(Outcome(error=error), caller, call.question)
             return
         members = (room.member(caller.user),)
-        invocation = Invocation(policies.ROOM_METHOD, method, room.object, caller, call.arguments, members)
+        invocation = Invocation(policies.REQUEST, method, room.object, caller, call.arguments, members)
         self._outcomes.run(invocation, call, call.question)
 
     def _queue_as_input(self, call: CallRoom) -> bool:

@@ -152,7 +152,7 @@ class PeriodicTasks:
         if has_timed_out and schedule.is_paused((name, partition, oid), self._turn.now):
             return
         invocation = Invocation(
-            policies.PERIODIC_TASK, every.method, oid, SYSTEM_CALLER, dt=dt, partition=partition
+            policies.REAL_TIME, every.method, oid, SYSTEM_CALLER, dt=dt, partition=partition
         )
         outcome = self._outcomes.run(
             invocation, Repeat((target.key, partition), self._run_again, (name, target, dt, guard))

@@ -207,7 +207,7 @@ class Sweeps:
         if is_away and error is None:
             self._router.send(target, CallEntity(call, kind=sweep.kind, is_unheard=not is_heard))
             return replace(sweep, pending=sweep.pending + 1)
-        policy, plugins = policies.AWAITED_EACH if is_heard else policies.EACH, self._outcomes.plugins
+        policy, plugins = policies.AWAITED_CALL if is_heard else policies.CALL, self._outcomes.plugins
         invocation = stored_call(plugins, policy, sweep.method, target, sweep.caller, sweep.arguments)
         invocation.error = error
         if not is_heard:

@@ -104,7 +104,7 @@ class Bots:
         }  # fmt: skip
         caller = caller_of_session(session)
         invocation = stored_call(
-            self._outcomes.plugins, policies.BOT_MESSAGE, method, session.user, caller, arguments
+            self._outcomes.plugins, policies.CALL, method, session.user, caller, arguments
         )
         invocation.error = self._router.quarantined
         self._outcomes.run(invocation, CallObject(session.user, method, arguments, caller, 0, is_quiet=True))

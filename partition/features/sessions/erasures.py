@@ -167,19 +167,20 @@ class Erasures:
         following = self._rooms.erase_events(user, operation.first)
         if following is None:
             self._jobs.erase(user.user)
+            self._outcomes.executor.discarded.erase(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
             following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
         self._router.send(operation.record, EventsErased(operation.record, following))
 
     def _failing_method(self, user: int) -> str:
-        """Return a method with failed work of the user. That on the user object is deleted with it."""
+        """Return a method with failed work of the user. That on the user object is discarded."""
         executor = self._outcomes.executor
         for entry in executor.retries.of_user(user):
             # The user cannot be borrowed any more, and the previous release cannot pause an erasure.
-            if user in entry.failure.borrowed or executor.dispatcher.level < FeatureLevel.RETRIES:
-                executor.discard(entry, "its user is being erased")
-            elif entry.failure.target != user:
+            needs_user = user in (entry.failure.target, *entry.failure.borrowed)
+            if not needs_user and executor.dispatcher.level >= FeatureLevel.RETRIES:
                 return entry.failure.method
+            executor.discard(entry, "its user is being erased")
         return ""
 
     def _on_events_erased(self, result: EventsErased) -> None:

@@ -72,7 +72,7 @@ class Profiles:
             return
         offline = Caller(user=user, session=0, name=name, roles=frozenset())
         caller = next(map(caller_of_session, sessions), offline)
-        profile = self._collect(caller, policies.CHANGED_PROFILE)
+        profile = self._collect(caller, policies.COPYING_HOOK)
         # A failed hook has stored a former profile, which it would write over this one.
         retries, hooks = self._outcomes.executor.retries, self._outcomes.plugins.profile_changes
         for entry in retries.of_target(user):

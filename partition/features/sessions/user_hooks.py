@@ -10,7 +10,7 @@ from partition.callbacks.causes import new_payment
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.invocation import about_user
 from partition.callbacks.plugin_table import Method
-from partition.callbacks.policies import ON_DELETE
+from partition.callbacks.policies import COPYING_HOOK
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
 from partition.kernel.outcomes import Outcomes
@@ -63,12 +63,16 @@ class UserHooks:
             self._dispatcher.report(
                 f"{deleted.method} will not run for a deleted user, because a new user has the same name"
             )
+            lost = CallObject(named_id(USER, deleted.name), deleted.method, {}, deleted.caller, 0)
+            self._outcomes.executor.list_lost(lost, "a new user has the same name")
             return
         for method in self._dispatcher.plugins.deletions:
             if method.name == deleted.method:
                 self._on_delete(method, deleted, self._router.quarantined)
 
     def _on_delete(self, method: Method, deleted: UserDeleted, error: ClientError | None = None) -> None:
-        invocation = about_user(ON_DELETE, method, deleted.name, deleted.caller, temporary=deleted.temporary)
+        invocation = about_user(
+            COPYING_HOOK, method, deleted.name, deleted.caller, temporary=deleted.temporary
+        )
         invocation.error = error
         self._outcomes.run(invocation, deleted)

@@ -83,8 +83,7 @@ class Borrowers:
 
     def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
-        has_client = call.caller.session or call.caller.http or call.caller.is_operator
-        is_awaited = bool(has_client and effect.deferred and (call.continuation or question))
+        is_awaited = bool(call.caller.is_client and effect.deferred and (call.continuation or question))
         borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
         if effect.rerun is not None:
             borrow = replace(

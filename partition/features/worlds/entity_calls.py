@@ -19,7 +19,8 @@ from partition.features.core import Core
 from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.records import Locator, locator_id
 from partition.features.worlds.zones import ZoneRegistry
-from partition.messages.operations import Return
+from partition.messages.operations import CallObject, Return
+from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import NOT_VISITED, CallEntity
 
 
@@ -36,6 +37,31 @@ class EntityCalls:
         self._router = core.router
         self._store = core.dispatcher.store
         core.router.handle(CallEntity, self._on_call)
+        core.calls.moving = self
+
+    def id_of(self, body: int) -> int:
+        """See `MovingObjects`."""
+        entities = self._dispatcher.plugins.entities
+        live = self._store.live(body) if entities else None
+        return live.oid if live is not None and type(live) in entities else 0
+
+    def is_away(self, oid: int) -> bool:
+        """See `MovingObjects`."""
+        return locator_id(oid) in self._store
+
+    def addressed(self, call: CallObject, body: int = 0) -> CallEntity:
+        """See `MovingObjects`."""
+        return CallEntity(replace(call, failures=0) if call.failures else call, body, failures=call.failures)
+
+    def send_then(self, then: CallObject, result: Return, question: PendingRequest | None) -> None:
+        """See `MovingObjects`."""
+        self._router.send(then.target, CallEntity(then, result=result, question=question))
+
+    def unavailable(self, body: int) -> ClientError | None:
+        """See `MovingObjects`."""
+        if not self._dispatcher.plugins.worlds or not (reason := self._zones.missing_map(body)):
+            return None
+        return ClientError("unknown_method", f"{reason}; the timer waits until that map returns")
 
     def _on_call(self, routed: CallEntity) -> None:
         entity = routed.call.target

@@ -12,7 +12,7 @@ from connserver.world.places import Point, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
-from partition.callbacks.policies import AVATAR_LEAVE, HOOK, ROUTE_HOOK, THINK
+from partition.callbacks.policies import ARRIVAL, AVATAR_LEAVE, ENTITY_EVENT, STORED, THINK
 from partition.features.core import Core
 from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.entries import Entry
@@ -21,6 +21,7 @@ from partition.features.worlds.messages import Messages
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.crash_guard import quarantine_error
+from partition.kernel.executor import Again
 from partition.kernel.suspects import key_of
 from partition.kernel.work import Repeat
 from partition.messages.operations import CallObject
@@ -90,8 +91,8 @@ class TickHandlers:
         self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
         method, caller = entry.kind.hooks["arrival"], self._caller_of(zone, entry)
         arguments = entity._cs_arrival()
-        later = Deferred(body, self._dispatcher, method, caller, arguments, may_fail=False)
-        invocation = Invocation(ROUTE_HOOK, method, body, caller, keywords=arguments)
+        later = CallEntity(CallObject(entity.oid, method.name, arguments, caller, 0, is_quiet=True), body)
+        invocation = Invocation(ARRIVAL, method, body, caller, arguments)
         if self._run_route_hook(zone, invocation, later, in_request):
             self._outcomes.save_transients(body)  # or it would arrive again after a failover
 
@@ -112,7 +113,7 @@ class TickHandlers:
                 "at": [*point],
                 "has_entered": area in after,
             }
-            invocation = Invocation(ROUTE_HOOK, hooks["areas"], body, caller, None, (time, key))
+            invocation = Invocation(ENTITY_EVENT, hooks["areas"], body, caller, None, (time, key))
             later = Deferred(body, self._dispatcher, hooks["earlier areas"], caller, crossed, may_fail=False)
             if self._run_route_hook(zone, invocation, later, in_request):
                 inside = [*inside, area] if area in after else [each for each in inside if each is not area]
@@ -127,10 +128,12 @@ class TickHandlers:
             self._store.set_transient(body, "area_ids", keys.pack(inside))
         self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
 
-    def _run_route_hook(self, zone: Zone, invocation: Invocation, later: Deferred, in_request: bool) -> bool:
+    def _run_route_hook(self, zone: Zone, invocation: Invocation, later: Again, in_request: bool) -> bool:
         """Run a handler, and return whether it has become a call. A request keeps the blame for a crash."""
         if not (self._allowed_key if in_request else self._enter)(invocation.method.name, zone.name):
-            return False
+            if not invocation.policy.retries:
+                return False
+            invocation.error = quarantine_error(invocation.method.name)
         outcome = self._outcomes.run(invocation, later)
         is_deferred = outcome is None or outcome.is_restarted or outcome.is_skipped
         if not in_request:
@@ -250,5 +253,5 @@ class TickHandlers:
         call = CallObject(
             self._dispatcher.public_id(body), on_leave.name, {}, caller, 0, is_quiet=True, is_hook=True
         )
-        failed = Invocation(HOOK, on_leave, body, caller, {}, error=outcome.error)
+        failed = Invocation(STORED, on_leave, body, caller, {}, error=outcome.error)
         return self._executor.execute(failed, CallEntity(call, body)) or Outcome()

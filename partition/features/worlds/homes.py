@@ -65,6 +65,7 @@ class Homes:
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._loans = core.loans
+        self._executor = core.executor
         self._objects = core.objects
         self._router = core.router
         self._timers = core.timers
@@ -171,6 +172,7 @@ class Homes:
         self._objects.place(Image(body, image.kind, image.schema, None))
         self._transients.forget(body)
         self._loans.hand_over(body, lambda loan: self._send_home(body, replace(handover, loan=loan)))
+        self._executor.object_moved(entity.oid)
 
     def _leave_index(self, entity: Entity, zone: Zone, entry: Entry, destination: str) -> None:
         """Keep an entity that has walked out as a ghost. One that has teleported or is parked disappears."""

@@ -23,7 +23,7 @@ from connserver.world.avatar import MOVES
 from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
-from partition.callbacks.policies import AVATAR_INPUT
+from partition.callbacks.policies import ENTITY_EVENT
 from partition.features.core import Core
 from partition.features.inputs.budgets import EXPENSIVE_S
 from partition.features.inputs.replies import InputReplies
@@ -168,7 +168,7 @@ class AvatarInputs:
             return False
         body = player.entry.body
         outcome = self._outcomes.executor.execute(
-            Invocation(AVATAR_INPUT, method, body, caller, None, positional, keywords, frame.render_time),
+            Invocation(ENTITY_EVENT, method, body, caller, None, positional, keywords, frame.render_time),
             DeferredInput(body, dispatcher, method, caller, arguments, frame, is_json),
         )
         if outcome is None:

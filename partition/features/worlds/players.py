@@ -247,7 +247,7 @@ class Players:
             self._end_membership(session, sync.world, OUTDATED)
         elif session is not None and session.binding is not None:
             error = self._router.quarantined
-            for invocation in self._preparations(policies.AVATAR_RETURN, world, caller_of_session(session)):
+            for invocation in self._preparations(policies.AWAITED, world, caller_of_session(session)):
                 if error is not None:
                     break
                 if (outcome := self._outcomes.run(invocation, sync)) is None:

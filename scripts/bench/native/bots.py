@@ -75,7 +75,7 @@ class Yard:
         begun = time.process_time()
         outcome = self.dispatcher.attempt(
             Invocation(
-                policies.PERIODIC_TASK,
+                policies.REAL_TIME,
                 self.dispatcher.plugins.periodic_tasks["bots.think"].method,
                 None,
                 SYSTEM_CALLER,

@@ -237,7 +237,7 @@ def test_ticks_have_no_me(stage: Stage) -> None:
         acts.append(act)
         return stage.run.attempt(
             Invocation(
-                policies.PERIODIC_TASK,
+                policies.REAL_TIME,
                 stage.run.plugins.periodic_tasks["stage.tick"].method,
                 None,
                 SYSTEM_CALLER,

@@ -346,7 +346,7 @@ def test_every_runs_where_there_are_objects_and_skips_missed_runs(stage: Stage) 
     assert due(2.1)["stage.tick"][1] == 0.1
     outcome: Any = stage.run.attempt(
         Invocation(
-            policies.PERIODIC_TASK,
+            policies.REAL_TIME,
             stage.run.plugins.periodic_tasks["stage.tick"].method,
             None,
             SYSTEM_CALLER,
