@@ -185,6 +185,23 @@ class WrongPartition(ConnServerError):
     """
 
 
+class AdvisesCall(str):
+    """Marks an error message, `problem; remedy`, whose remedy is `ctx.call`.
+
+    `partition.callbacks.checks` replaces the remedy in handlers that cannot follow it.
+    """
+
+
+class AdvisesAsking(AdvisesCall):
+    """Marks a message whose remedy also needs an answer: a call's result, or a borrowed object."""
+
+
+OR_BORROW = (
+    "timers, targets of ctx.call and client methods without fast=True can also borrow it, with a parameter "
+    "that is annotated with its kind"
+)
+
+
 class PluginLoadError(ConnServerError):
     """A plugin cannot be attached; the message says which one and why."""
 

@@ -19,6 +19,7 @@ from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.plugin.retention import Retention
 from connserver.plugin.unfinished import finished
+from connserver.plugin.verdicts import approved_text, require_consent
 from connserver.protocol.names import composed
 
 PUBLIC_RETENTION_S: Final = 7 * 86_400.0
@@ -168,8 +169,8 @@ class Chat(Moderation):
         self._check_length(text, self._max_input)
         channel, text = self._channel(ctx, room), visible_text(text)
         self._check_length(text, self._max_input)
-        text = self.check(ctx, text)
-        self.check_speech(ctx, me, text)
+        text = approved_text(self.check, self.check(ctx, text))
+        require_consent(self.check_speech, self.check_speech(ctx, me, text))  # type: ignore[func-returns-value]
         return ctx.call(channel, self._post, text=self._blocked_words.mask(text))
 
     def _check_length(self, text: str, limit: int) -> None:

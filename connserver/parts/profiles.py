@@ -18,6 +18,7 @@ from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
+from connserver.plugin.verdicts import approved_text
 from connserver.protocol.names import default_display_name, invisible_in, is_displayable
 
 NAME_LENGTHS: Final = range(2, 25)
@@ -121,7 +122,7 @@ class Profiles(Part):
         if len(name) > MAX_INPUT_CHARS:
             raise _bad_name()
         ctx.check("speech", me)
-        name = self.check(ctx, normalize("NFC", " ".join(name.split())))
+        name = approved_text(self.check, self.check(ctx, normalize("NFC", " ".join(name.split()))))
         if self._blocked_words.matches(name):
             raise Refused("bad_name", "this name contains a word that is not allowed; choose another one")
         return name

@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeVar
 
 from connserver.limits import JOB_BACKOFF_S, JOB_WAIT_S
 from connserver.plugin.source_lines import SourceLine, caller, source_of
+from connserver.plugin.unfinished import ASYNC_REMEDY
 from connserver.protocol.objects import Object
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -143,10 +144,7 @@ class BackgroundDeclaration:
 def checked_callback(function: F, name: str) -> F:
     """Return the function unchanged. Raises `PluginLoadError` unless it is a plain, synchronous function."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-        source_of(function).refuse(
-            f"{name} is `async def`, but a callback cannot wait; write `def`, and do blocking or "
-            "asynchronous work in ctx.background(…), which passes its result to an internal method"
-        )
+        source_of(function).refuse(f"{name} is `async def`, but a callback cannot wait; {ASYNC_REMEDY}")
     if inspect.isgeneratorfunction(function):
         source_of(function).refuse(f"{name} contains `yield`; a callback must use `return`")
     if not inspect.isfunction(function):

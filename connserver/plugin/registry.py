@@ -533,7 +533,7 @@ class Plugin:
         The signature is `def open_hours(ctx: Context, user: str)`. The handler runs at every login, in the
         user's partition, where the user object may not exist yet. If it raises `Refused(code, reason)`, the
         client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set. Returning
-        False also refuses the login, and returning a `Reply` is an error.
+        False also refuses the login, as in every [access check](plugins.md#access-checks).
 
         Existing sessions are not affected; end them with `ctx.kick`.
         """
@@ -611,6 +611,8 @@ class Plugin:
         * `"speech"`: the user is about to publish text. The built-in method `room.send` checks it.
         * `"expiry"`: `Accounts` is about to delete an inactive guest, or to leave a new one behind unasked.
         * `"ranked"`: the user is about to search for a match of `Ranked`.
+
+        Returning False also vetoes, as in every [access check](plugins.md#access-checks).
         """
 
         def declare(function: F) -> F:

@@ -175,12 +175,17 @@ class RoomObject(Object):
     pause during an outage, as with `shared(deadline=True)`."""
 
     def on_create(self, ctx: Context) -> None:
-        """Called when the room is created. The matchmaking fields (`by`) are already set."""
+        """Called when the room is created. The matchmaking fields (`by`) are already set.
+
+        It can reject the first user like `on_join`, and the room is then not created.
+        """
 
     def on_join(self, ctx: Context, member: Member) -> None:
         """Called when a user joins. Raise `Refused` to reject the user.
 
-        Additional parameters are filled from the fields of the client's join request.
+        Additional parameters are filled from the fields of the client's join request. Like every
+        [access check](plugins.md#access-checks), it also rejects by returning False, and cannot wait for a
+        call.
         """
 
     def on_start(self, ctx: Context) -> None:
@@ -192,7 +197,7 @@ class RoomObject(Object):
         A room accepts spectators only if its class overrides this method. A client spectates by joining with
         the room's name and `watch=True`. Spectators see the state that is visible to all members. They take
         no seat, are not listed as members, and cannot call the room's methods. Additional parameters are
-        filled as in `on_join`.
+        filled, and its result is read, as in `on_join`.
         """
 
     def on_lost(self, ctx: Context, member: Member) -> None:

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-ASYNC_REMEDY: Final = "write `def`, and do blocking or asynchronous work in ctx.background(…)"
+ASYNC_REMEDY: Final = "write `def`; a method or a login handler can wait for slow work with ctx.background(…)"
 _MAX_DECORATORS: Final = 32
 
 

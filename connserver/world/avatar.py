@@ -112,7 +112,8 @@ class Avatar(Entity):
         """Called before the avatar appears in the world. Raise `Refused` to keep the player out.
 
         It runs in the user's partition, so `ctx.objects.get(self.user)` works here and in `on_spawn`. It does
-        not run for a player who returns while the avatar still lingers.
+        not run for a player who returns while the avatar still lingers. Both handlers are
+        [access checks](plugins.md#access-checks), so returning False also keeps the player out.
         """
 
     def on_leave(self, ctx: Context) -> None:

@@ -11,6 +11,8 @@ import inspect
 from collections.abc import Callable, Container, Iterable
 from typing import Any
 
+from msgspec.structs import replace
+
 from connserver.errors import PluginLoadError
 from connserver.plugin.declarations import (
     BackgroundDeclaration,
@@ -26,6 +28,7 @@ from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.protocol.objects import Object
 from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.borrowing import check_borrowing
+from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import (
@@ -36,9 +39,9 @@ from partition.callbacks.kind_assembly import (
 )
 from partition.callbacks.legacy import Conversions
 from partition.callbacks.log_attribution import log_as
-from partition.callbacks.login_handlers import admit_function, is_login_continuation, login_function
+from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.migration_assembly import apply_type_migrations
-from partition.callbacks.mistakes import report_mistakes
+from partition.callbacks.mistakes import report_mistakes, warn_of_missing_guards
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
@@ -121,6 +124,7 @@ def _build(
     choose_user_kind(table, listed)
     _check_visible(table, kinds)
     check_borrowing(table)
+    warn_of_missing_guards(table)
     apply_renames(listed, table)
     table.name_calls()
     for plugin in listed:
@@ -164,16 +168,18 @@ class _Callbacks:
                 self._about_user(deletion, deletion.function, "an on_delete callback")
             )
         for admission in self._plugin.admissions:
-            function = admit_function(admission.function, admission.name)
+            function = as_check(admission.function, IN_LOGIN, can_commit=True)
             self._table.admissions.append(self._about_user(admission, function, "an admit callback"))
         for profile in self._plugin.profiles:
-            self._table.profiles.append(self._hook(profile, "@plugin.profile"))
+            hook = self._hook(profile, "@plugin.profile")
+            self._table.profiles.append(replace(hook, function=with_remedy(hook.function, IN_PROFILE)))
         for change in self._plugin.profile_changes:
             self._table.profile_changes.append(self._hook(change, "@plugin.on_profile", "profile"))
         for export in self._plugin.exports:
             self._table.exports.append(self._hook(export, "@plugin.on_export"))
         for guard in self._plugin.guards:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
+            checker = replace(checker, function=as_check(guard.function, IN_GUARD))
             self._table.guards.setdefault(guard.topic, []).append(checker)
         for background in self._plugin.backgrounds:
             self._add_background(background)

@@ -29,7 +29,7 @@ Borrowed: TypeAlias = Mapping[int, int | Copy]
 
 WHO_BORROWS = (
     "only client methods without fast=True, timers and the targets of ctx.call can borrow objects; "
-    "annotate it with Ref[…], and pass it to such a method with ctx.call"
+    "annotate it with Ref[…], and use the object in such a method"
 )
 
 

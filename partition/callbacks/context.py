@@ -16,7 +16,7 @@ from uuid import NAMESPACE_OID, uuid5
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import Refused, WrongPartition
+from connserver.errors import AdvisesAsking, AdvisesCall, Refused, WrongPartition
 from connserver.limits import (
     CALLBACK_EFFECTS,
     CALLBACK_SENDS_BYTES,
@@ -28,7 +28,6 @@ from connserver.plugin.checked_calls import checked_call
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
-from connserver.plugin.unfinished import finished
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
@@ -78,7 +77,7 @@ K = TypeVar("K", bound=Object)
 
 NOTHING_ELSE = (
     "a callback that returns the Reply of ctx.background must do nothing else, because a crash can lose "
-    "the function; do the rest in `then`, or declare the function with durable=True"
+    "the function; do the rest in `then`, or, except in a login, declare the function with durable=True"
 )
 
 
@@ -195,7 +194,7 @@ class RunContext(Context):
         for guard in self.plugins.guards.get(topic, ()):
             guard.signature.check_call(packed)
             positional, keywords = guard.signature.decoded(*guard.signature.bind_internal(packed, None))
-            finished(guard.function(self, user, *positional, **keywords))
+            guard.function(self, user, *positional, **keywords)
 
     @property
     def plugins(self) -> PluginTable:
@@ -230,7 +229,9 @@ class RunContext(Context):
     def refuse_borrowed(self, target: Target, what: str) -> None:
         if self.transaction.borrowed and oid_of(target) in self.transaction.borrowed:
             raise WrongPartition(
-                f"{what} does not work on a borrowed object; make that object `me`, or use ctx.call"
+                AdvisesCall(
+                    f"{what} does not work on a borrowed object; make that object `me`, or use ctx.call"
+                )
             )
 
     def plain_method(self, callback: Callback) -> Method:
@@ -284,9 +285,11 @@ class RunContext(Context):
         oid = oid_of(user)
         if oid >> 48 != self.transaction.partition:
             raise WrongPartition(
-                f"{function}: user {oid:016x} is in partition {oid >> 48}, and this callback may only use "
-                f"partition {self.partition}: ask in a method of the user, called with ctx.call; the members "
-                f"of a room have `{member_attribute}`"
+                AdvisesAsking(
+                    f"{function}: user {oid:016x} is in partition {oid >> 48}, and this callback may only "
+                    f"use partition {self.partition} (the members of a room have `{member_attribute}`); "
+                    "ask in a method of the user, called with ctx.call"
+                )
             )
         return oid
 
@@ -354,7 +357,9 @@ class RunContext(Context):
         self.require_open()
         me = self.transaction.get(self.me) if self.me is not None else None
         if not isinstance(me, RoomObject):
-            raise ValueError(f"{what} works only in a room's own handlers; reach the room with ctx.call")
+            raise ValueError(
+                AdvisesCall(f"{what} works only in a room's own handlers; reach the room with ctx.call")
+            )
         return me
 
     def tell(self, user: Target, msg: str, /, **fields: Any) -> None:
@@ -560,7 +565,7 @@ class RunContext(Context):
             return None
         # Without `me`, only a login handler can wait, and its `then`, which takes a result.
         if self.me is None and not (self.method is self.plugins.login or self.method.signature.takes_result):
-            raise ValueError("`then` runs on `me`, and this callback has no `me`; omit `then`")
+            raise ValueError(AdvisesAsking("`then` runs on `me`, and this callback has no `me`; omit `then`"))
         method = self.plugins.internal_of(then)
         if (method.signature.me is None) != (self.me is None):
             leading = "ctx, user: str" if self.me is None else "ctx, me"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 from msgspec import Struct
 
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import OR_BORROW, AdvisesAsking
 from connserver.limits import TRACKED_ENTITIES
 from connserver.plugin.context import Callback, Target
 from connserver.plugin.values import outgoing_fields
@@ -175,8 +176,11 @@ class RunEntities(Struct, gc=False):
             return None
         if entity.zone != zone:
             raise TypeError(
-                f"this {entity.DECLARATION.name} is offline or has yet to arrive, so {kind.__name__}.of "
-                f"cannot reach its instance; call or borrow ctx.objects.named({state.cls.__name__}, name)"
+                AdvisesAsking(
+                    f"this {entity.DECLARATION.name} is offline or has yet to arrive, so "
+                    f"{kind.__name__}.of cannot reach its instance; use ctx.call on "
+                    f"ctx.objects.named({state.cls.__name__}, name); {OR_BORROW}"
+                )
             )
         live = context.objects.get(oid := state.id_of(zone))
         return cast(N, live or context.transaction.create(state.kind, {}, oid, entity.instance))

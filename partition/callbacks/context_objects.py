@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from connserver.errors import InvalidName, WrongPartition
+from connserver.errors import OR_BORROW, AdvisesAsking, InvalidName, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Objects, Target
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
@@ -26,9 +26,9 @@ K = TypeVar("K", bound=Object)
 NOBODY: Final = named_id(USER, "")
 """The id for every name that no user can have."""
 
-ENTITY_ACCESS: Final = (
-    "ctx.objects cannot reach entities, because they move between partitions: use spawn, find and neighbors "
-    "of an entity, a parameter that is annotated with its kind, or ctx.call"
+ENTITY_ACCESS: Final = AdvisesAsking(
+    "ctx.objects cannot reach entities, because they move between partitions; use spawn, find and neighbors "
+    f"of an entity, or call it with ctx.call; {OR_BORROW}"
 )
 
 
@@ -54,9 +54,11 @@ class RunObjects(Objects):
             and isinstance(self._transaction.get(me), Entity)
         ):
             raise WrongPartition(
-                "an entity moves between partitions, so its handlers cannot read other objects or set their "
-                "timers: use ctx.call, or find and neighbors for entities, or borrow the object with a "
-                "parameter that is annotated with its kind"
+                AdvisesAsking(
+                    "an entity moves between partitions, so its handlers cannot read other objects or set "
+                    "their timers; use ctx.call to reach the object, or find and neighbors for an entity; "
+                    f"{OR_BORROW}"
+                )
             )
         live = self._transaction.get(oid)
         if (

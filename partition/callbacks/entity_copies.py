@@ -10,6 +10,7 @@ from typing import Any
 
 import msgpack
 
+from connserver.errors import OR_BORROW
 from connserver.protocol.references import Ref
 from connserver.world import Entity
 from partition.objects.kinds import Kind
@@ -33,14 +34,14 @@ def read_only_class(kind: Kind) -> type[Entity]:
     def refuse_change(self: Entity, name: str, value: object) -> None:
         raise AttributeError(
             f"this {kind.name} is another entity, so it is read-only here; change it in one of its own "
-            "methods, with self.send or ctx.call, or borrow it with a parameter annotated with its kind"
+            f"methods, with self.send or ctx.call; {OR_BORROW}"
         )
 
     def hidden(name: str) -> property:
         def refuse_read(self: Entity) -> None:
             raise AttributeError(
                 f"other entities cannot see the field {name!r} of a {kind.name}; declare it with nearby(), "
-                "or borrow the entity with a parameter that is annotated with its kind"
+                f"or ask the entity with ctx.call; {OR_BORROW}"
             )
 
         return property(refuse_read)

@@ -12,6 +12,7 @@ from connserver.plugin.context import Context
 from connserver.plugin.http import KEY_HEADER, HttpDeclaration, HttpRequest
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
+from connserver.plugin.verdicts import require_consent
 from connserver.protocol.model import is_text
 from connserver.protocol.objects import Object
 from partition.callbacks.arguments import Signature
@@ -105,6 +106,7 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dic
                 invalid = next(character for character in value if not is_text(character))
                 raise ClientError("bad_argument", f"{what} must not contain U+{ord(invalid):04X}")
             raise ClientError("bad_argument", f"{what} must be a number or a non-empty string")
+        require_consent(selector, value)
         raise TypeError(f"{declared.name}: `{role}` must return a string or a number, not {value!r}")
 
     def choose(ctx: Context, request: HttpRequest) -> dict[str, str | bool]:

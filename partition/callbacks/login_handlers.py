@@ -1,4 +1,4 @@
-"""Converts what a `@plugin.login` handler, its `then`, or `@plugin.admit` returns into a login's result."""
+"""Converts what a `@plugin.login` handler, or its `then`, returns into the result of a login."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from connserver.errors import ClientError, WrongPartition
+from connserver.errors import ClientError
 from connserver.plugin.results import Login, Reply, Result
+from connserver.plugin.verdicts import require_consent
 from connserver.protocol.model import Value
+from partition.callbacks.checks import IN_LOGIN, with_remedy
 from partition.callbacks.effects import Background
 from partition.callbacks.plugin_table import Method, PluginTable
 
@@ -46,31 +48,11 @@ def login_function(function: Callable[..., Any], name: str) -> Callable[..., Any
         if answer is None:
             raise ClientError("unauthorized", "the login was refused")
         if not isinstance(answer, Login):
+            require_consent(function, answer)
             raise TypeError(f"{name} must return a Login or None, not {type(answer).__name__}")
         return {"roles": list(answer.roles), "until": answer.until, "claims": answer.claims}
 
-    return check
-
-
-def admit_function(function: Callable[..., Any], name: str) -> Callable[..., Any]:
-    """The callback, with False as a refusal, and a `Reply` as an error because no login would wait for it."""
-    remedy = (
-        "decide from the user's own objects, a constant or a secret, and raise Refused to reject the login"
-    )
-
-    def check(context: RunContext, /, *arguments: Any, **fields: Any) -> Any:
-        try:
-            answer = function(context, *arguments, **fields)
-        except WrongPartition as error:  # its usual advice, to borrow or to call, does not work here
-            error.args = (f"{name} can use only the partition of the user who logs in; {remedy}",)
-            raise
-        if answer is False:
-            raise ClientError("unauthorized", "the login was refused")
-        if isinstance(answer, Reply):
-            raise TypeError(f"{name} returned a Reply, but an admit handler cannot wait for one; {remedy}")
-        return answer
-
-    return check
+    return with_remedy(check, IN_LOGIN)
 
 
 def bind_continuation(

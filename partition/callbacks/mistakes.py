@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from connserver.plugin.declarations import (
     HookDeclaration,
@@ -25,10 +25,14 @@ from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_func
 from connserver.protocol.introspection import parameters_of
 from connserver.world import Entity
 from partition.callbacks.class_attributes import check_attribute
+from partition.callbacks.plugin_table import PluginTable
 
 Callback: TypeAlias = (
     MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration
 )
+
+BUILT_IN_TOPICS: Final = ("speech", "contact", "expiry", "ranked")
+"""The topics that games name whether or not they use a part that guards them."""
 
 
 def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
@@ -60,6 +64,16 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
                 callback.source,
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in the "
                 "class of a room, write @method(…) for clients, @every(…), or nothing for timers and calls",
+            )
+
+
+def warn_of_missing_guards(table: PluginTable) -> None:
+    """Warn of a `guard=` that stops nobody. It is no error, because an optional plugin may have the guard."""
+    for method in table.client_methods():
+        if method.guard and method.guard not in (*table.guards, *BUILT_IN_TOPICS):
+            method.source.warn(
+                f"{method.name}: no attached plugin has a guard for {method.guard!r}, so nobody is refused; "
+                f"declare one with @plugin.guard({method.guard!r}), or correct the topic"
             )
 
 

@@ -17,8 +17,8 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import FALLBACK, HOOKS, RoomDeclaration, has_hook, have_common_method
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
-from connserver.plugin.unfinished import finished
 from partition.callbacks.arguments import Parameter, Signature, argument
+from partition.callbacks.checks import IN_ROOM_JOIN, as_check, context_first
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Every, Method, PluginTable, RoomKind
 from partition.callbacks.signatures import read_room_signature, type_hints
@@ -175,7 +175,7 @@ class _Methods:
             name=name,
             plugin=self._plugin.name,
             version=self._plugin.version,
-            function=lambda ctx, me, *positional, **keywords: function(me, ctx, *positional, **keywords),
+            function=context_first(function),
             unbound=function,
             source=source,
             signature=signature,
@@ -199,19 +199,27 @@ class _Methods:
         function, member = getattr(self._declared.cls, hook), hook not in WITHOUT_MEMBER
         source = source_of(function)
         callback = self.method(f"{self._declared.name}.{hook}", function, source, member=member)
-        if hook not in WITH_ARGUMENTS:
-            _refuse_parameters(callback, source, "(self, ctx, member)" if member else "(self, ctx)")
+        if hook in WITH_ARGUMENTS:
+            return _deciding(callback, function)
+        _refuse_parameters(callback, source, "(self, ctx, member)" if member else "(self, ctx)")
         return callback
 
     def join(self, *, create: bool) -> Method:
         """`on_join`, with `create` after `on_create` on the new object."""
         cls = cast(Any, self._declared.cls)
         on_create, on_join = cls.on_create, cls.on_join if has_hook(cls, "on_join") else _accept
+        # A refusal leaves no room that could keep their changes.
+        check_creation, check_join = as_check(on_create, IN_ROOM_JOIN), as_check(on_join, IN_ROOM_JOIN)
 
         def join(ctx: Any, me: Any, member: Any, *positional: Any, **keywords: Any) -> None:
-            finished(on_create(me, ctx))
-            finished(on_join(me, ctx, member, *positional, **keywords))
+            check_creation(me, ctx)
+            check_join(me, ctx, member, *positional, **keywords)
 
         callback = self.method(f"{self._declared.name}.on_join", on_join, source_of(on_join), member=True)
-        signature = replace(callback.signature, also=self._declared.by)
-        return replace(callback, signature=signature, function=join if create else callback.function)
+        callback = replace(callback, signature=replace(callback.signature, also=self._declared.by))
+        return replace(callback, function=join) if create else _deciding(callback, on_join)
+
+
+def _deciding(callback: Method, hook: Callable[..., Any]) -> Method:
+    """Return the callback of a hook that decides who enters an existing room."""
+    return replace(callback, function=context_first(as_check(hook, IN_ROOM_JOIN, can_commit=True)))

@@ -8,6 +8,7 @@ from typing import get_type_hints
 
 from msgspec.structs import replace
 
+from connserver.errors import AdvisesCall
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.ids import named_id
 from connserver.protocol.objects import Object, copied
@@ -78,8 +79,10 @@ def _read_only_class(kind: Kind) -> type[Object]:
 
     def refuse_change(self: Object, name: str, value: object = None) -> None:
         raise AttributeError(
-            f"world.state is read-only; change {name!r} in a method of {cls.__name__}, with "
-            f"ctx.call(world.state, {cls.__name__}.method)"
+            AdvisesCall(
+                f"world.state is read-only; change {name!r} in a method of {cls.__name__}, with "
+                f"ctx.call(world.state, {cls.__name__}.method)"
+            )
         )
 
     def copying(name: str) -> property:

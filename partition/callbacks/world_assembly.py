@@ -24,6 +24,7 @@ from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
 from partition.callbacks.arguments import Signature
+from partition.callbacks.checks import IN_AVATAR_JOIN, as_check, context_first
 from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.generator_checks import warn_of_randomness
 from partition.callbacks.kind_assembly import require_defaults
@@ -130,6 +131,9 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     _check_class(cls, base, kind)
     handlers = _add_internal_methods(cls, kind, plugin, table)
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
+    if issubclass(cls, Avatar) and "on_join" in hooks:
+        check = as_check(cls.on_join, IN_AVATAR_JOIN, can_commit=True)
+        hooks["on_join"] = replace(hooks["on_join"], function=context_first(check))
     if any(_overrides(cls, base, name) for name in AREA_HOOKS):
         hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
     if cls._has_on_arrive:

@@ -19,7 +19,7 @@ import msgspec
 from msgspec import Struct
 
 from connserver.cluster.messages import Image
-from connserver.errors import ClientError, WrongPartition
+from connserver.errors import OR_BORROW, AdvisesAsking, ClientError, WrongPartition
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
 from connserver.protocol.ids import format_oid, named_id, object_id
 from connserver.protocol.objects import Object
@@ -205,9 +205,10 @@ class Transaction(Struct, eq=False):
 
     def _raise_wrong_partition(self, oid: int) -> None:
         raise WrongPartition(
-            f"{format_oid(oid)} is in partition {oid >> 48}, and this callback may only use partition "
-            f"{self.partition}: borrow the object with a parameter that is annotated with its kind, or "
-            "call a method of the object with ctx.call"
+            AdvisesAsking(
+                f"{format_oid(oid)} is in partition {oid >> 48}, and this callback may only use partition "
+                f"{self.partition}; call a method of the object with ctx.call; {OR_BORROW}"
+            )
         )
 
     def has_created(self, oid: int) -> bool:

@@ -27,7 +27,7 @@ from connserver.parts.purchases.owners import Owners, Status
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Transaction
 from connserver.parts.schedules import DAY_S
-from connserver.plugin.unfinished import finished
+from connserver.plugin.verdicts import raise_returned_error
 from connserver.protocol.ids import named_id
 
 Handler = Callable[[Context, Any, dict[str, Any]], object]
@@ -363,7 +363,7 @@ class Fulfillment(part.Part):
         if units <= 0:
             return {"purchase": describe(paid, 0)}
         paid.held += units
-        finished(self._handlers.deliver(ctx, me, describe(paid, units)))
+        raise_returned_error(self._handlers.deliver(ctx, me, describe(paid, units)))
         ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, units))
         if self._catalog.is_unlock(paid):
             self._on_unlock(ctx, me, self._catalog.product_of(paid))
@@ -395,7 +395,7 @@ class Fulfillment(part.Part):
             self.cancel_uncharged(ctx, order, "the player has got this unlock elsewhere")
         ctx.tell(me, f"{self.name}.unlock", product=product, owned=is_owned)
         if self._handlers.on_unlock:
-            finished(self._handlers.on_unlock(ctx, me, product, is_owned))
+            raise_returned_error(self._handlers.on_unlock(ctx, me, product, is_owned))
 
     @part.internal("handled")
     def _on_handled(self, ctx: Context, me: PurchaseRecord, result: Result) -> Result:
@@ -426,4 +426,4 @@ class Fulfillment(part.Part):
             purchase = {**describe(refunded, units), "reason": refunded.refund_reason}
             refunded.held, refunded.problem = refunded.held - units, ""
             ctx.tell(me, f"{self.name}.refund", purchase=purchase)
-            finished(self._handlers.on_refund(ctx, me, purchase))
+            raise_returned_error(self._handlers.on_refund(ctx, me, purchase))

@@ -20,7 +20,7 @@ from connserver.parts.purchases.kinds import digest
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Product, Store
 from connserver.plugin.fixed_options import RECEIPTS, Shop
-from connserver.plugin.unfinished import finished
+from connserver.plugin.verdicts import raise_returned_error
 
 
 class Purchases(part.Part):
@@ -147,6 +147,7 @@ class Purchases(part.Part):
         purchase: Any = self._verify_receipt and self._verify_receipt(receipt, player)
         identifier = purchase.get("id") if isinstance(purchase, Mapping) else None
         if type(identifier) not in (str, int) or identifier == "":
+            raise_returned_error(purchase)
             raise TypeError(f"{self.name}: `verify` must return a dict with the store's transaction `id`")
         return {**purchase, "id": str(identifier)}
 
@@ -184,7 +185,7 @@ class Purchases(part.Part):
         ctx.objects.create(
             self.Delivery, near=me, player=me.named, claim=claim, purchase=purchase, at=ctx.now
         )
-        finished(self._deliver_goods(ctx, me, purchase))
+        raise_returned_error(self._deliver_goods(ctx, me, purchase))
         ctx.call(ctx.objects.named(self.Claim, claim), self._confirm)
         return {"purchase": purchase}
 

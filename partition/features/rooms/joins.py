@@ -72,6 +72,9 @@ class Joins:
             if (decision := admit(room, kind, join, secret)) is None:
                 return
             outcome = decision
+            if outcome.error is not None and not outcome.is_raised:  # a failed `Result` keeps the changes
+                self._outcomes.apply(outcome, join.caller)
+                room = self._rooms.get(join.room)
             if outcome.error and join.search and not (watches or _is_final(room, join, outcome.error)):
                 self._continue_search(room, join, outcome.error)
                 return

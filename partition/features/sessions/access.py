@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from connserver.errors import ClientError
-from connserver.plugin.unfinished import finished
 from connserver.protocol.model import Message
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Caller, Outcome
@@ -50,8 +49,8 @@ def veto_of(executor: Executor, topic: str, caller: Caller) -> ClientError | Non
 
 def _run_read_only(guard: Method, context: RunContext, *positional: Any, **keywords: Any) -> None:
     """Run a guard outside a handler, where nothing would apply its changes or effects."""
-    finished(guard.function(context, *positional, **keywords))
-    reason = f"the guard {guard.name} must not change or send anything"
+    guard.function(context, *positional, **keywords)
+    reason = f"the guard {guard.name} must not change or send anything; do that in the guarded method"
     if context.effects:
         raise ValueError(reason)
     context.transaction.refuse_changes(reason)

@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, Refused
-from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.references import Ref
 from connserver.world.entity import create_entity
 from connserver.world.world import avatar_id
 from partition.callbacks import policies
+from partition.callbacks.checks import IN_AVATAR_JOIN, as_check
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Caller, Track
 from partition.callbacks.invocation import Invocation
@@ -318,4 +318,4 @@ def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> No
     place = next(iter(world.declared.maps))
     avatar = create_entity(world.avatar.cls, place, None, {}, entity_id=Ref(oid), user=Ref(user))
     ctx.me = oid
-    finished(avatar.on_spawn(ctx))  # type: ignore[func-returns-value]
+    as_check(avatar.on_spawn, IN_AVATAR_JOIN)(ctx)

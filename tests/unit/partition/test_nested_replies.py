@@ -240,7 +240,7 @@ def test_a_hook_that_tries_to_wait_admits_nobody() -> None:
     chain = Chain()
     chain.bob.join("table:1")
     assert chain.ann.call("room.join", room="table:1", slowly=True)["error"] == "plugin_error"
-    assert "cannot wait for ctx.background" in str(chain.world.incidents)
+    assert "cannot wait" in str(chain.world.incidents)
 
 
 def test_callers_do_not_refund_while_a_then_is_parked() -> None:

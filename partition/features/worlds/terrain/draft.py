@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn, cast
 
 from msgspec import Struct, field
 
+from connserver.errors import AdvisesCall
 from connserver.limits import HANDLER_CHUNKS
 from connserver.world import Entity
 from connserver.world.avatar import MOVES
@@ -83,7 +84,9 @@ class TileDraft(Struct, eq=False):
         """Set the ID of a tile."""
         if not self._context.can_restart:
             raise TypeError(
-                f"{self._context.method.name} cannot change tiles; use ctx.call to run a method that does"
+                AdvisesCall(
+                    f"{self._context.method.name} cannot change tiles; use ctx.call to run a method that does"
+                )
             )
         if not (hasattr(tile, "__index__") and 0 <= (tile := as_integer(tile)) <= MAX_TILE_ID):
             raise ValueError(

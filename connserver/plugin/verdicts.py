@@ -1,0 +1,89 @@
+"""The rule for what a *check* returns: a handler or callback that decides about access.
+
+A check refuses by raising `Refused`. A result that is evidently meant as a refusal must not allow either.
+Other results do, because games return None, True or whatever their last call gave them.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
+
+from connserver.errors import AdvisesAsking, ClientError, Refused
+from connserver.plugin.http import HttpResponse
+from connserver.plugin.results import Reply, Result
+from connserver.plugin.unfinished import finished
+
+T = TypeVar("T")
+
+NOT_ALLOWED: Final = "not_allowed"
+"""The code of a refusal for which the game has given none."""
+
+
+def require_consent(check: Callable[..., Any], result: T) -> T:
+    """Return the result of `check` if it allows. Raise its refusal, or TypeError if it decides nothing."""
+    raise_returned_error(result)
+    value = result.value if isinstance(result, Result) else result
+    is_predicate = _is_predicate(check)
+    if _says_no(value) or (is_predicate and not value):
+        raise Refused(NOT_ALLOWED, "the game does not allow this")
+    if isinstance(value, Reply):
+        problem = f"{_name_of(check)} returned a Reply, but it decides at once and cannot wait for one"
+        raise TypeError(AdvisesAsking(f"{problem}; decide from the user's own objects"))
+    if is_predicate and value != 1:  # True, also as an integer or from NumPy
+        raise TypeError(f"{_name_of(check)} returned a {type(value).__name__}; return True or False")
+    return result
+
+
+def approved_text(check: Callable[..., Any], result: object) -> str:
+    """Like `require_consent`, for a filter that returns the string to publish."""
+    require_consent(check, result)
+    if not isinstance(result, str):
+        raise TypeError(f"{_name_of(check)} must return the string to publish, or raise Refused")
+    return result
+
+
+def raise_returned_error(result: object) -> None:
+    """Raise the error that a callback has returned instead of raising it, or TypeError if it has not run."""
+    match finished(result):
+        case Result(error="refused", code=code, reason=reason, retry_after_ms=retry_after_ms):
+            raise Refused(code or NOT_ALLOWED, reason, retry_after_ms=retry_after_ms)
+        case Result() as outcome:
+            raise_returned_error(outcome.failure() or outcome.value)
+        case ClientError() as error:
+            raise error
+        case error if isinstance(error, BaseException) or (
+            isinstance(error, type) and issubclass(error, BaseException)
+        ):
+            raise TypeError(f'a handler returned {error!r}; to refuse, write `raise Refused("code")`')
+
+
+def _says_no(value: object) -> bool:
+    match value:
+        case tuple((False, *_)) | {"ok": False} | {"allowed": False}:
+            return True
+        case {"error": error}:
+            return bool(error)
+        case HttpResponse(status=status):
+            return status >= HTTPStatus.BAD_REQUEST
+    return type(value).__name__ in ("bool", "bool_") and not value  # NumPy has a class of its own
+
+
+def _is_predicate(check: Callable[..., Any]) -> bool:
+    """Whether a check is annotated with `-> bool`, and only the server's own decorators wrap it.
+
+    A game's decorator inherits the annotation, but may turn False into `Refused` and True into None.
+    """
+    return getattr(check, "__annotations__", {}).get("return") in (bool, "bool") and not hasattr(
+        inspect.unwrap(check, stop=_belongs_to_game), "__wrapped__"
+    )
+
+
+def _belongs_to_game(function: Callable[..., Any]) -> bool:
+    return not getattr(function, "__globals__", {}).get("__name__", "").startswith("connserver.")
+
+
+def _name_of(check: Callable[..., Any]) -> str:
+    return getattr(check, "__name__", "a handler")
