@@ -112,7 +112,8 @@ class Avatar(Entity):
         """Called before the avatar appears in the world. Raise `Refused` to keep the player out.
 
         It runs in the user's partition, so `ctx.objects.get(self.user)` works here and in `on_spawn`. It does
-        not run for a player who returns while the avatar still lingers.
+        not run for a player who returns while the avatar still lingers. Both handlers are
+        [access checks](plugins.md#access-checks), so returning False also keeps the player out.
         """
 
     def on_leave(self, ctx: Context) -> None:
@@ -230,7 +231,11 @@ class Avatar(Entity):
         ctx.call(self, type(self).on_delete, then=Avatar._cs_deleted)
 
     def _cs_deleted(self, ctx: Context, result: Result) -> None:
-        self.remove()
+        if result.ok or result.error == "refused":
+            self.remove()
+        else:  # a last attempt, which is parked if it fails, and then listed as discarded
+            ctx.call(self, type(self).on_delete)
+            ctx.call(self, Avatar._remove)
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""
