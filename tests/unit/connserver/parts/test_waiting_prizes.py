@@ -144,3 +144,21 @@ def test_prizes_are_paid_on_time_during_an_upgrade() -> None:
     game.park("reach", "submit", "ann", 10)
     game.world.advance(700)
     assert final_prizes(game) == BOB_WINS and rows(game.ann, "b") == [("ann", 10)]
+
+
+def test_prizes_wait_for_a_score_behind_another_retried_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("connserver.parts.ranking.boards.GRACE_S", 0.5)
+    monkeypatch.setattr("connserver.parts.ranking.boards.CHECK_INTERVAL_S", 0.1)
+    game = bob_leads()
+    game.world.advance(595.5)
+    with failing(game.world, "b.drop", times_out=True):
+        game.do("remove", "ann", pause_s=0)
+        game.do("submit", "ann", 10, pause_s=3)
+    assert game.prizes() == UNPAID and final_prizes(game) == ANN_WINS
+
+
+@both_steps
+def test_waiting_prizes_are_paid_after_a_restart(step: str) -> None:
+    game = waiting(step)
+    game.world.restart(1)
+    assert final_prizes(game) == ANN_WINS
