@@ -84,16 +84,16 @@ class AbandonedJobs(AdminRecord):
 @operation("call.list", VIEWER, Effect.READS)
 def list_parked_calls(admin: Admin) -> ParkedCalls:
     """List all parked and discarded calls. Fails if a group does not answer, so no list is incomplete."""
-
-    def rows(*, discarded: bool) -> list[GroupCall]:
-        return [
-            GroupCall(**asdict(call), group=group)
-            for group in admin.groups
-            for call in admin.rows(ListParkedCalls(group=group, discarded=discarded))
-            if bool(call.discarded) == discarded
-        ]
-
-    return ParkedCalls(rows(discarded=False), rows(discarded=True))
+    listed = ParkedCalls([])
+    for group in admin.groups:
+        rows = list(admin.rows(ListParkedCalls(group=group)))
+        with suppress(Unsupported):  # the upgrade is unfinished
+            rows += (row for row in admin.rows(ListParkedCalls(group=group, discarded=True)) if row.discarded)
+        for row in rows:
+            (listed.discarded if row.discarded else listed.calls).append(
+                GroupCall(**asdict(row), group=group)
+            )
+    return listed
 
 
 @operation("call.retry", OPERATOR, Effect.CHANGES)

@@ -55,7 +55,7 @@ class FeatureLevel(IntEnum):
     in the history.
     """
     UPDATES = 9
-    """Migrations of types and arguments, and prizes that wait for failed scores."""
+    """Migrations of types and arguments, discarded work, and prizes that wait for failed scores."""
 
 
 KNOWN: Final = max(FeatureLevel)

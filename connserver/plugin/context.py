@@ -292,6 +292,9 @@ class Context(ABC):
         The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
         calling handler.
 
+        Calls from one object to another [keep their order](handlers.md#the-order-of-calls), even if one is
+        retried. Later calls overtake one that is parked, and can overtake one that borrows.
+
         The called method is a separate transaction, whose refusal does not roll this handler back. To move
         something of value, let that method borrow the other side and make both changes:
         `ctx.call(guild, deposit, donor=me)`; see `Plugin.internal`.

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from connserver.errors import AdvisesAsking, AdvisesCall
-from connserver.plugin.results import Result
+from connserver.plugin.results import Reply, Result
 from connserver.plugin.verdicts import require_consent
+from partition.callbacks.context import RunContext
 
 
 class Remedy(NamedTuple):
@@ -67,6 +68,10 @@ def as_check(function: Callable[..., Any], remedy: Remedy, *, can_commit: bool =
 
     def check(*positional: Any, **keywords: Any) -> Any:
         result = function(*positional, **keywords)
+        if isinstance(result, Reply) and any(
+            isinstance(each, RunContext) and each.only_notifies(result) for each in positional
+        ):
+            return None
         is_kept = can_commit and isinstance(result, Result) and not result.ok
         return result if is_kept else require_consent(function, result)
 

@@ -68,6 +68,7 @@ from partition.callbacks.effects import (
 from partition.callbacks.environment import FAILED_CALLS, CallbackEnvironment, OnLog, People, TileUse
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
+from partition.callbacks.notifications import has_no_answer
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, take_option
 from partition.objects.decoded_fields import encode_fields
 from partition.objects.references import oid_of
@@ -564,6 +565,16 @@ class RunContext(Context):
         reply = Reply(len(self._replies))
         self._replies.append((reply, len(self.effects)))
         return reply
+
+    def only_notifies(self, reply: Reply) -> bool:
+        """Whether a reply is that of a `ctx.call` whose method evidently has no answer."""
+        call = next((self.effects[at] for issued, at in self._replies or () if issued is reply), None)
+        if not isinstance(call, Call) or call.then:
+            return False
+        method = self.plugins.internals[call.method]
+        cls = method.signature.me
+        function = getattr(cls, method.attribute, None) or method.unbound or method.function
+        return has_no_answer(function, cls)
 
     def take_back(self, reply: Reply) -> Call:
         """Remove the `ctx.call` that returned this reply from the effects, and return it."""

@@ -301,8 +301,8 @@ class Calls:
         if request is None and (error := outcome.error) is not None:
             if call.sensitive and outcome.failed:
                 self._executor.list_lost(call, "its sensitive arguments must not stay stored", error)
-            elif call.position and error.error == "not_found" and not outcome.is_raised:
-                self._executor.list_lost(call, "its object was deleted", error)
+            elif call.position and error.error == "not_found":
+                self._executor.list_lost(call, "an object that it needs is gone", error)
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
         """Apply the effects of a step of a call, and return its result unless the step has deferred it."""

@@ -253,7 +253,7 @@ class ParkedCallPage(Page[ParkedCall]):
 
 
 class ListParkedCalls(Request[ParkedCallPage]):
-    """List the parked calls of a group, or the discarded ones. Release 0.6.0 ignores `discarded`."""
+    """List the parked calls of a group, or the discarded ones. Release 0.6.0 lacks `discarded`."""
 
     command = Command("worker.parked", RunsOn.PRIMARY, mutates=False)
     group: int

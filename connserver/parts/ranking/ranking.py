@@ -268,9 +268,8 @@ class Ranking(Part):
         if season >= me.season:
             yield season
         elif season != self._boards.season(ctx, previous=True, at=me.season):
-            yield self._boards.season(
-                ctx
-            )  # the standing has forgotten that season, or the clock was set back
+            # The standing has forgotten that season, or the clock was set back.
+            yield self._boards.season(ctx)
         else:
             current = me.season, me.epoch, me.score, me.time, me.sent_at
             entry = self._entry(me, season)

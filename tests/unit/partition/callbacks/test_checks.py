@@ -32,10 +32,23 @@ class Game:
         class Door(Object):
             knocks: int = 0
 
+            def require_knocks(self):
+                if not self.knocks:
+                    raise Refused("knock first")
+
         @plugin.internal(create=True)
         def knock(ctx, me: Door):
             me.knocks += 1
 
+        @plugin.internal(create=True)
+        def enter(ctx, me: Door):
+            me.require_knocks()
+
+        @plugin.internal(create=True)
+        def is_open(ctx, me: Door):
+            return me.knocks > 0
+
+        self.questions = {"refuses": enter, "answers": is_open}
         self.door = lambda ctx: ctx.objects.named(Door, "door")
         self.knock = lambda ctx, **options: ctx.call(self.door(ctx), knock, **options)
 
@@ -335,8 +348,15 @@ def test_reading_another_partition_gets_the_handlers_own_advice(site):
 
 
 @pytest.mark.parametrize("site", [site for site in CHECKS if site not in ("on", "key", "verify")])
-def test_a_reply_that_nobody_awaits_does_not_allow(site):
-    assert "wait" in message_of(site, lambda ctx, game: game.knock(ctx))
+@pytest.mark.parametrize("how", ["refuses", "answers"])
+def test_a_reply_that_nobody_awaits_does_not_allow(site, how):
+    assert "wait" in message_of(site, lambda ctx, game: ctx.call(game.door(ctx), game.questions[how]))
+
+
+@pytest.mark.parametrize("site", ["admit", "on_create", "on_join", "on_watch", "on_spawn", "avatar"])
+def test_a_returned_call_that_only_notifies_still_allows(site):
+    world, reply = attempt(site, lambda ctx, game: game.knock(ctx))
+    assert reply["status"] == 0 and world.all("door") and not world.incidents
 
 
 def test_advice_to_call_stays_where_a_call_works():

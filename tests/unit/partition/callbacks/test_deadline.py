@@ -18,7 +18,7 @@ from connserver.plugin import Context, Object, Plugin
 from connserver.runtime.process import RESTART_STATUS
 from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
-from partition.callbacks.deadline import Deadline, TimeLimits, Watchdog
+from partition.callbacks.deadline import Deadline, HandlerTimeout, TimeLimits, Watchdog
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.thread_usage import ThreadUsage
@@ -70,6 +70,16 @@ def test_a_callback_is_interrupted_at_the_limit_of_its_plugin() -> None:
         )
     assert long.error is None
     assert ended.error is not None and ended.error.error == "timeout"
+
+
+@pytest.mark.parametrize("cpu_s", [0.0, 0.2])
+def test_a_timeout_says_whether_the_handler_was_computing(monkeypatch, cpu_s) -> None:
+    monkeypatch.setattr("partition.callbacks.deadline.sampled_thread_time", lambda: cpu_s)
+    deadline = Deadline(0.2, lambda: deadline.charge(0.0, 0.2) >= 0.19)
+    deadline._interval_s = 0.2
+    with pytest.raises(HandlerTimeout) as raised:
+        deadline._alarm(0)
+    assert raised.value.was_cpu_bound == bool(cpu_s)
 
 
 STALLS = """

@@ -66,7 +66,9 @@ class Scene:
 
     def delete_target(self) -> None:
         if self.target == "wolf":
-            self.on_target(lambda ctx, me: me.remove())
+            # From another sender than the ledger, whose calls would wait for its failed one.
+            game.actions += [lambda ctx, me: me.remove(), lambda ctx, me: ctx.call(self.oid, game.act)]
+            self.admin.answer("worker.call", self._request(self.player.oid, "act"))
             return
         with suppress(NotFound):
             oid = self.player.oid if self.target == "avatar" else self.oid

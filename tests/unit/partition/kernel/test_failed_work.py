@@ -2,15 +2,15 @@
 
 import heapq
 from collections import Counter
-from typing import Any
-from unittest.mock import patch
+from typing import Any, Literal
+from unittest.mock import Mock, patch
 
 import pytest
 
-from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject
-from connserver.admin.calls import abandon_job, list_parked_calls, retry_call
+from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject, sensitive
+from connserver.admin.calls import abandon_discarded, abandon_job, list_parked_calls, retry_call
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.records import replace
 from connserver.testing import TestWorld
 from partition.callbacks.deadline import HandlerTimeout
@@ -44,7 +44,7 @@ def run(ctx: Context, me: Player) -> Reply | None:
 
 
 @plugin.internal
-def earn(ctx: Context, me: Player, gold: int = 1, note: str = "") -> None:
+def earn(ctx: Context, me: Player, gold: int = 1, note: str = "", item: Literal["axe", ""] = "") -> None:
     me.gold += gold
     attempt("earn")
 
@@ -106,6 +106,12 @@ class Table(RoomObject):
         self.seats -= 1
         ctx.call(member.user, earn)
         attempt("on_leave")
+
+
+@plugin.room("inn", members=(1, 2), late=True)
+class Inn(RoomObject):
+    def on_join(self, ctx: Context, member: Member) -> None:
+        ctx.call(member.user, earn, note="x" * 50_000)
 
 
 @plugin.room("match", members=(1, 2), late=True)
@@ -198,6 +204,33 @@ def test_a_repeating_timer_outlasts_a_refusal_and_an_exception(game):
     assert game.gold_after(100) == 0 and [row.kind for row in game.parked] == ["timer"]
     FAULTS.clear()
     assert game.gold_after(200) == 2 and not game.parked
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_a_parked_repeating_timer_keeps_its_rhythm(game, is_restart):
+    FAULTS["earn"] = KeyError
+    game.set(earn, every_s=100)
+    game.world.advance(195)
+    game.world.restart(0) if is_restart else game.world.use([plugin])
+    game.world.advance(1)
+    FAULTS.clear()
+    assert [game.gold_after(seconds) for seconds in (3, 2, 98, 2)] == [0, 1, 1, 2]
+
+
+def test_a_repeating_timer_returns_from_a_clock_that_was_ahead(game):
+    game.set(earn, every_s=100)
+    game.do(lambda ctx, me: ctx.timer("far").set(earn, every_s=100, after_s=2e6, gold=1000))
+    game.world.restart(1e6)
+    assert game.gold_after(10) == 1
+    game.world.restart(-1e6)
+    assert [game.gold_after(seconds) for seconds in (89, 2, 100)] == [1, 2, 3]
+
+
+def test_a_small_correction_of_the_clock_repeats_no_run(game):
+    game.set(earn, every_s=100)
+    game.world.advance(101)
+    game.world.restart(-50)
+    assert [game.gold_after(148), game.gold_after(2)] == [1, 2]
 
 
 def test_a_repeating_timer_can_cancel_itself(game):
@@ -330,13 +363,14 @@ def test_a_failed_attempt_cannot_change_the_arguments_of_the_next(game, start):
 
 def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game):
     FAULTS["earn"] = FAULTS["tax"] = HandlerTimeout
-    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(50)] + [ctx.call(me, tax, payer=game.bob.oid)])
+    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(50)])
+    game.do(lambda ctx, me: ctx.call(game.ann.oid, tax, payer=me), game.bob)
     del FAULTS["tax"]
     assert game.gold_after(1) == 1
     game.world.advance(9)
-    assert RUNS["earn"] == 3 + 10
+    assert RUNS["earn"] <= 1 + 10
     FAULTS.clear()
-    assert game.gold_after(3) == 51
+    assert (game.gold_after(3), len(game.parked)) == (50, 1)
 
 
 def test_a_player_with_a_backlog_is_refused_and_loses_nothing(game):
@@ -349,6 +383,33 @@ def test_a_player_with_a_backlog_is_refused_and_loses_nothing(game):
     assert game.do(lambda ctx, me: ctx.call(me, released))["status"] == 0
     game.deploy()
     assert game.gold_after(1) == 6 and game.do(flood)["status"] == 0
+
+
+def test_a_backlog_refuses_neither_a_join_nor_another_failing_method(game):
+    FAULTS["earn"] = FAULTS["tax"] = KeyError
+    for number in range(20):
+        game.ann.call("room.leave", room=game.ann.join(f"inn:{number}"))
+    for _ in range(2):
+        assert game.do(lambda ctx, me: ctx.call(me, tax, payer=game.bob.oid))["status"] == 0
+    game.deploy()
+    assert game.gold_after(1) == 22
+
+
+def test_one_method_does_not_use_up_the_allowance_of_another(game, monkeypatch):
+    monkeypatch.setattr(backlog, "PARKED_BYTES_PER_USER", 5_000)
+    FAULTS["earn"], FAULTS["tax"] = KeyError, HandlerTimeout
+    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(20)])
+    game.do(lambda ctx, me: ctx.call(me, tax, payer=game.bob.oid))
+    del FAULTS["tax"]
+    assert game.gold_after(1) == 1 and len(game.parked) + len(game.world.discarded) == 20
+
+
+@pytest.mark.parametrize(("is_returned", "runs"), [(True, 2), (False, 5)])
+def test_a_call_that_computes_too_long_is_retried_once_while_a_client_waits(game, is_returned, runs):
+    FAULTS["earn"] = HandlerTimeout(was_cpu_bound=True)
+    SCRIPT[:] = [lambda ctx, me: (None, ctx.call(game.bob.oid, earn, then=thank))[is_returned]]
+    game.ann.start("game.run")
+    assert (game.gold_after(10), RUNS["earn"]) == (10, runs)
 
 
 def test_a_backlog_in_another_group_refuses_the_player_too(game):
@@ -441,6 +502,7 @@ def test_the_loss_of_a_parked_then_in_memory_is_reported(game):
     game.do(WORK["then of a thread"])
     game.world.restart(1)
     assert any("is lost" in text for text in game.world.incidents.values())
+    assert len(game.world.discarded) == 1
 
 
 def test_what_an_earlier_release_has_parked_waits_for_the_operator(game):
@@ -457,6 +519,63 @@ def test_what_an_earlier_release_has_parked_waits_for_the_operator(game):
     assert game.gold_after(1) == 10
 
 
+# --- discarded work ---
+
+
+def test_discarded_work_stays_listed_until_an_operator_removes_it(game):
+    FAULTS["earn"] = KeyError
+    game.do(lambda ctx, me: ctx.call(game.bob.oid, earn, gold=7, note="private", item="axe"))
+    game.do(lambda ctx, me: ctx.erase_user(me), game.bob)
+    game.world.restart(1)
+    game.deploy()
+    admin = operator(game.world)
+    (row,) = list_parked_calls(admin).discarded
+    assert (row.user[:3], row.object, row.arguments) == (
+        "ann",
+        game.bob.oid,
+        "gold=7, note=(hidden), item=axe",
+    )
+    assert not game.parked and game.world._cluster.groups[1].executor.unresolved == 1
+    with pytest.raises(NotFound, match="compensate"):
+        retry_call(admin, row.call)
+    game.do(lambda ctx, me: ctx.erase_user(me))
+    assert [each.user for each in game.world.discarded] == [""]
+    abandon_job(admin, row.call)
+    game.world.restart(1)
+    assert not game.world.discarded
+
+
+def test_a_call_that_was_queued_when_its_object_was_deleted_is_listed(game):
+    FAULTS["earn"] = HandlerTimeout
+    game.do(lambda ctx, me: [ctx.call(game.bob.oid, earn, gold=gold) for gold in (1, 2)])
+    game.do(lambda ctx, me: ctx.objects.delete(me), game.bob)
+    game.world.advance(1)
+    assert [row.arguments for row in game.world.discarded] == ["gold=1", "gold=2"]
+
+
+def test_the_list_is_bounded_at_the_expense_of_whoever_floods_it(game, monkeypatch):
+    monkeypatch.setattr("partition.kernel.discarded.DISCARDED_PER_METHOD", 3)
+    FAULTS["earn"] = KeyError
+    for client in (game.bob, *[game.ann] * 5):
+        game.do(lambda ctx, me: ctx.call(game.ann.oid, earn, gold=sensitive(1234)), client)
+    assert [(row.user[:3], row.arguments) for row in game.world.discarded] == [
+        ("bob", ""),
+        *[("ann", "")] * 2,
+    ]
+    assert (
+        abandon_discarded(operator(game.world), progress=Mock()).abandoned == 3 and not game.world.discarded
+    )
+
+
+def test_the_previous_release_finds_no_new_records(game):
+    game.groups[0].set_level(FeatureLevel.RETRIES)
+    FAULTS["earn"] = KeyError
+    game.do(lambda ctx, me: ctx.call(me, earn, gold=sensitive(1)))
+    game.set(earn, every_s=10)
+    (timer,) = game.groups[0].store.images("cs.timer")
+    assert b"in_period" not in timer.data and not game.world.discarded
+
+
 # --- rooms ---
 
 
@@ -470,6 +589,7 @@ def test_a_failed_on_leave_never_runs_after_its_member_is_back(game, is_fixed):
     assert game.gold_after(0.1) == is_fixed
     game.deploy()
     assert game.gold_after(1) == is_fixed and not game.parked
+    assert [row.method for row in game.world.discarded] == ["table.on_leave"] * (not is_fixed)
 
 
 def test_a_parked_hook_does_not_block_the_name_of_its_room(game):

@@ -179,7 +179,7 @@ STALE = {"lent neighbor": "stale done+ok", "long loan": "stale done+ok"}  # a gu
 VOLATILE = {"crash": "done or nothing"}  # it is only in memory until it runs
 WAITS = {"chunk outage": "done"}  # nothing would repeat it
 SKIPPED = dict.fromkeys(("lent neighbor", "remote chunk", "long loan"), "nothing")  # its room cannot wait
-REMOVED = {"timeouts": "5x nothing", "exception": "1x nothing"}  # a later user must not inherit the avatar
+REMOVED = {"timeouts": "6x nothing", "exception": "2x nothing"}  # a later user must not inherit the avatar
 COUNTED = {  # the result of a sweep has only counts
     "timeouts": "5x failed",
     **dict.fromkeys(("exception", "refusal"), "1x failed"),
@@ -246,7 +246,7 @@ HANDLERS = {
     "entity message": Handler(DROPPED, "wolf", lambda s: s.view.call("hero.strike"), differs=VOLATILE),
     "on_hit": Handler(DROPPED, "wolf", shoot(1.5, 0.5), differs=VOLATILE),
     "on_hit_wall": Handler(DROPPED, "avatar", shoot(0.5, 2.5), differs=NO_TARGET | VOLATILE | WAITS),
-    "on_arrive": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
+    "on_arrive": Handler(STORED, "wolf", prepare=walk),
     "on_enter_area": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
     "on_exit_area": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
     "periodic task": Handler(PERIODIC, "box"),
