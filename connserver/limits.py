@@ -254,10 +254,12 @@ HANDLER_RETRIES = 4
 """Further attempts that a timer, call or hook gets after a timeout, before it is parked or fails."""
 PARKED_REFUSAL_BYTES = 256 << 10
 """A user's failed work of one method in one group, beyond which requests that would add to it are refused."""
+QUEUED_REFUSAL_BYTES = 4 << 20
+"""That limit for calls that wait behind a retry. They count separately for the next three limits too."""
 PARKED_BYTES_PER_USER = 8 << 20
 """A user's failed work of one method in one group, beyond which further failures are discarded."""
 PARKED_BYTES = 32 << 20
-"""That limit for all users together, for the work that no user has caused, and for queued calls."""
+"""That limit for all users of a group together, and again for the work that no user has caused."""
 PARKED_RESERVE_BYTES = 16 << 10
 """Failed work that is kept for each user and method even when PARKED_BYTES is used up."""
 DISCARDED_PER_METHOD = 1_000

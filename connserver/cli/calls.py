@@ -34,12 +34,18 @@ from connserver.cli.output import (
 from connserver.cli.screen import as_typed
 from connserver.cluster.admin_api.objects import JobRow
 from connserver.errors import Unsupported
+from connserver.limits import DISCARDED_PER_METHOD
 from connserver.protocol.ids import parse_oid
+
+
+def _handler(call: GroupCall) -> str:
+    return (call.method or call.then) + (f" ({call.arguments})" if call.arguments else "")
+
 
 COLUMNS: Final[list[Column[GroupCall]]] = [
     ("call", lambda call: call.call),
     ("kind", lambda call: call.kind or "then"),
-    ("handler", lambda call: call.method or call.then),
+    ("handler", _handler),
     ("object", lambda call: f"{call.object} {call.object_name}".strip()),
     ("user", lambda call: call.user),
     ("incident or reason", lambda call: call.incident or call.reason),
@@ -47,7 +53,7 @@ COLUMNS: Final[list[Column[GroupCall]]] = [
 DISCARDED_COLUMNS: Final[list[Column[GroupCall]]] = [
     ("discarded", lambda call: call.call),
     ("at", lambda call: f"{datetime.fromtimestamp(call.discarded_at).astimezone():%Y-%m-%d %H:%M}"),
-    ("handler", lambda call: f"{call.method}({call.arguments})"),
+    ("handler", _handler),
     ("object", lambda call: f"{call.object} {call.object_name}".strip()),
     ("user", lambda call: call.user),
     ("because", lambda call: call.discarded),
@@ -137,14 +143,22 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
         )
         echo(as_typed(hint))
     if calls:
-        echo("later calls have overtaken parked ones; abandon any that would overwrite newer values")
+        echo("later calls overtake a parked one, so check whether it would overwrite newer values")
     if parked.discarded:
-        console().print(record_table(DISCARDED_COLUMNS, parked.discarded))
-        echo(
-            as_typed("discarded work cannot run; compensate for it, then run `cs-cluster call abandon CALL`")
-        )
+        _print_discarded(parked.discarded)
     if has_waiting:
         echo(as_typed("jobs are waiting; `cs-cluster call list --waiting` shows them"))
+
+
+def _print_discarded(calls: list[GroupCall]) -> None:
+    console().print(record_table(DISCARDED_COLUMNS, calls))
+    for (group, method), count in Counter((call.group, call.method) for call in calls).items():
+        if count >= DISCARDED_PER_METHOD:
+            echo(
+                f"group {group} lists only {count} calls of {method}; the incidents in its log may have more"
+            )
+    hint = "these cannot run; compensate for what is still owed, then run `cs-cluster call abandon CALL`"
+    echo(as_typed(hint))
 
 
 def _print_waiting(jobs: list[JobRow], as_json: bool) -> None:

@@ -293,7 +293,8 @@ class Context(ABC):
         calling handler.
 
         Calls from one object to another [keep their order](handlers.md#the-order-of-calls), even if one is
-        retried. Later calls overtake one that is parked, and can overtake one that borrows.
+        retried. Later calls overtake one that is parked, and can overtake one that borrows, or whose
+        method keeps timing out.
 
         The called method is a separate transaction, whose refusal does not roll this handler back. To move
         something of value, let that method borrow the other side and make both changes:

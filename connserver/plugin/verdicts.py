@@ -62,11 +62,13 @@ def raise_returned_error(result: object) -> None:
 
 def _says_no(value: object) -> bool:
     match value:
-        case tuple((False, *_)) | {"ok": False} | {"allowed": False}:
+        case [False, *_] | [*_, BaseException()]:
+            return True
+        case {"ok": False} | {"success": False} | {"allow": False} | {"allowed": False}:
             return True
         case {"error": error}:
             return bool(error)
-        case HttpResponse(status=status):
+        case HttpResponse(status=status) | (HTTPStatus() as status):
             return status >= HTTPStatus.BAD_REQUEST
     return type(value).__name__ in ("bool", "bool_") and not value  # NumPy has a class of its own
 

@@ -265,8 +265,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     if row.parked_calls:
         text = (
             f"Calls are parked in group {row.group} because a timer, call, hook or job failed. See "
-            "`cs-cluster call list` for the cause. Deploy a fix, or run `cs-cluster call retry`. "
-            "Compensate for any that were discarded, and remove them with `cs-cluster call abandon`."
+            "`cs-cluster call list` for the cause. Deploy a fix, or run `cs-cluster call retry ID`. "
+            "Compensate for any that were discarded, and remove them with `cs-cluster call abandon ID`."
         )
         yield Alert("calls-parked", f"group:{row.group}", text)
     if row.held_timers:

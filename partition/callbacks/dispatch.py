@@ -544,5 +544,5 @@ def _refuse_barred(invocation: Invocation, context: RunContext) -> None:
     for effect in context.effects:
         for name in (getattr(effect, "method", ""), getattr(effect, "then", "")):
             if name in invocation.barred:
-                reason = f"{name} keeps failing, and too much of it is parked; try again once it is fixed"
+                reason = f"{name} keeps failing, and too much of it is parked or waiting; try again later"
                 raise ClientError("refused", reason, code="backlog")

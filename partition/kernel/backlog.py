@@ -12,18 +12,26 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from connserver.limits import PARKED_BYTES, PARKED_BYTES_PER_USER, PARKED_REFUSAL_BYTES, PARKED_RESERVE_BYTES
+from connserver.limits import (
+    PARKED_BYTES,
+    PARKED_BYTES_PER_USER,
+    PARKED_REFUSAL_BYTES,
+    PARKED_RESERVE_BYTES,
+    QUEUED_REFUSAL_BYTES,
+)
 
 ENTRY_BYTES: Final = 512
 """What each piece of work counts beside its arguments."""
+NOBODY: Final = 0, ~0
 REMOTE_BAR_S: Final = 30.0
 """How long another group's report lasts. The next failure there renews it."""
-QUEUED: Final = -1
-"""The owner of the calls that only wait for an earlier one, and whose method is not to blame."""
 
 
 class Backlog:
-    """Counts bytes by *owner*: the user who has caused the work, the object of a timer, QUEUED, or 0."""
+    """Counts bytes by *owner*: the user who has caused the work, the object of a timer, or 0.
+
+    Calls that only wait for an earlier one have an allowance of their own, under the owner `~user`.
+    """
 
     def __init__(self) -> None:
         self.full: dict[int, set[str]] = {}
@@ -31,7 +39,7 @@ class Backlog:
         self.is_memory_short = False
         """Whether the worker was at its memory limit when work last failed."""
         self._by_owner: dict[int, Counter[str]] = {}
-        self._of_users = Counter[str]()
+        self._of_users = Counter[tuple[str, bool]]()
         self.remote: dict[int, tuple[frozenset[str], float]] = {}
         """The methods that other groups have barred for a user, and until when; the oldest first."""
 
@@ -39,13 +47,13 @@ class Backlog:
         """Add bytes, or subtract them if `size` is negative."""
         by_method = self._by_owner.setdefault(owner, Counter())
         by_method[method] += size
-        self._of_users[method] += size * is_user
+        self._of_users[method, owner < 0] += size * is_user
         if not by_method[method]:
             del by_method[method]
         if not by_method:
             del self._by_owner[owner]
-        limit = 0 if self.is_memory_short else PARKED_REFUSAL_BYTES
-        if owner > 0 and (full := {name for name, used in by_method.items() if used > limit}):
+        limit = 0 if self.is_memory_short else QUEUED_REFUSAL_BYTES if owner < 0 else PARKED_REFUSAL_BYTES
+        if owner not in NOBODY and (full := {name for name, used in by_method.items() if used > limit}):
             self.full[owner] = full
         else:
             self.full.pop(owner, None)
@@ -53,9 +61,9 @@ class Backlog:
     def has_room(self, owner: int, method: str, size: int) -> bool:
         """Whether more can be kept. No number of other players can use up a user's reserve."""
         used = size + (self._by_owner[owner][method] if owner in self._by_owner else 0)
-        if owner <= 0:
+        if owner in NOBODY:
             return used <= PARKED_BYTES
-        is_crowded = self._of_users[method] >= PARKED_BYTES
+        is_crowded = self._of_users[method, owner < 0] >= PARKED_BYTES
         return used <= (PARKED_RESERVE_BYTES if is_crowded else PARKED_BYTES_PER_USER)
 
     def bar(self, user: int, method: str, now: float) -> None:
@@ -67,5 +75,5 @@ class Backlog:
         """Return the methods for which a user or an object has too much work."""
         while self.remote and next(iter(self.remote.values()))[1] < now:
             del self.remote[next(iter(self.remote))]
-        local = {method for owner in (user, target) for method in self.full.get(owner, ())}
+        local = {method for owner in (user, ~user, target) for method in self.full.get(owner, ())}
         return local | self.remote[user][0] if user in self.remote else local

@@ -4,59 +4,71 @@ A call gets a *position* when it first has to wait at its target, and does not r
 sender and target and a lower position is retried or queued. That cannot deadlock: the first call waits only
 for its backoff, and the others hold no loans.
 
-An endless loop would delay all other calls of its senders for good. A method that has recently used up its
-retries is therefore *failing*, and its calls hold up only each other.
+A series of endless loops would stall a queue for good, and one player could so stall a room's calls for all
+others. A method is therefore *failing* for a while after a call has used up its retries, and its failed calls
+then leave any queue that is older than PATIENCE_S.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Iterator
+from heapq import heappop, heappush
 from math import inf
 from typing import Final, TypeAlias
 
-from partition.kernel.work import Failure
+from msgspec import Struct
 
 FAILING_S: Final = 60.0
+PATIENCE_S: Final = 5.0
+"""Long enough for all retries of one call."""
 
-Queue: TypeAlias = dict[str, list[tuple[int, int]]]
-"""By method, the negated position and the ID of each call. The first call is last, where removal is cheap."""
+Pair: TypeAlias = tuple[int, int]
+"""A sender and a target."""
+
+
+class _Queue(Struct):
+    """`records` has the IDs of the stored calls by position. The heap can have further positions."""
+
+    since: float
+    records: dict[int, int] = {}
+    heap: list[int] = []
 
 
 class CallOrder:
-    """Indexes the calls that are retried or queued. `queues` has them by (sender, target)."""
+    """Indexes the calls that are retried or queued."""
 
     def __init__(self) -> None:
-        self.queues: dict[tuple[int, int], Queue] = {}
+        self.queues: dict[Pair, _Queue] = {}
         self.failed_at: dict[str, float] = {}
         """By method, when a call last used up its retries."""
 
-    def add(self, record: int, call: Failure) -> None:
+    def add(self, pair: Pair, position: int, record: int, now: float) -> None:
         """Index a stored call."""
-        queue = self.queues.setdefault((call.sender, call.target), {})
-        insort(queue.setdefault(call.method, []), (-call.position, record))
+        queue = self.queues.get(pair) or self.queues.setdefault(pair, _Queue(now))
+        queue.records[position] = record
+        heappush(queue.heap, position)
 
-    def remove(self, record: int, call: Failure) -> None:
+    def remove(self, pair: Pair, position: int) -> None:
         """Undo `add`."""
-        queue = self.queues[call.sender, call.target]
-        calls = queue[call.method]
-        del calls[bisect_left(calls, (-call.position, record))]
-        if not calls:
-            del queue[call.method]
-        if not queue:
-            del self.queues[call.sender, call.target]
+        queue = self.queues[pair]
+        del queue.records[position]
+        while queue.heap and queue.heap[0] not in queue.records:
+            heappop(queue.heap)
+        if not queue.records:
+            del self.queues[pair]
+
+    def first(self, pair: Pair) -> int:
+        """Return the ID of a queue's first call, or 0."""
+        queue = self.queues.get(pair)
+        return 0 if queue is None else queue.records[queue.heap[0]]
+
+    def must_wait(self, pair: Pair, position: float) -> bool:
+        """Whether an earlier call has to run first."""
+        return pair in self.queues and self.queues[pair].heap[0] < position
 
     def is_failing(self, method: str, now: float) -> bool:
-        """Whether calls of other methods may overtake those of this one."""
+        """Whether a call of this method has recently used up its retries."""
         return now < self.failed_at.get(method, -inf) + FAILING_S
 
-    def must_wait(self, sender: int, target: int, method: str, position: float, now: float) -> bool:
-        """Whether an earlier call has to run first."""
-        return any(
-            -calls[-1][0] < position and (other == method or not self.is_failing(other, now))
-            for other, calls in self.queues.get((sender, target), {}).items()
-        )
-
-    def heads(self, sender: int, target: int) -> Iterator[int]:
-        """Yield the ID of each method's first call."""
-        return (calls[-1][1] for calls in self.queues.get((sender, target), {}).values())
+    def must_yield(self, pair: Pair, method: str, now: float) -> bool:
+        """Whether a failed call of this method has to leave its queue."""
+        return self.is_failing(method, now) and now > self.queues[pair].since + PATIENCE_S

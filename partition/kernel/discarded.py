@@ -1,28 +1,20 @@
-"""Remembers the work that can no longer run, until an operator has compensated for it.
-
-Of the arguments, it keeps only numbers, object IDs and the values of enums and literals. Any other string may
-be a copy of a sensitive field.
-"""
+"""Remembers the work that can no longer run, until an operator has compensated for it."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import chain
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import DISCARDED_PER_METHOD
-from connserver.protocol.annotations import Choice, ListOf, Primitive, Record, Type
 from connserver.protocol.records import replace
-from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.dispatch import Dispatcher
+from partition.kernel.shown_arguments import format_arguments
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.kernel.work import Failure
-from partition.objects.masking import MASK
-
-MAX_ARGUMENT_CHARS: Final = 500
 
 
 class Discarded(StoredRecord):
@@ -63,20 +55,10 @@ class DiscardedWork:
         if len(users) >= DISCARDED_PER_METHOD:  # one player's flood must not displace the others
             ((flooder, _),) = Counter(users.values()).most_common(1)
             self.dismiss(next(oid for oid, user in users.items() if user == flooder))
-        shown = self._format(failure.method, arguments)
+        shown = format_arguments(self._dispatcher.plugins, failure.method, arguments)
         oid, now = self._objects.allocate(self._partition), self._objects.turn.now
-        self._objects.put(oid, Discarded(kind, failure, reason, now, shown[:MAX_ARGUMENT_CHARS]))
+        self._objects.put(oid, Discarded(kind, failure, reason, now, shown))
         users[oid] = failure.user
-
-    def _format(self, name: str, arguments: Mapping[str, Any]) -> str:
-        plugins = self._dispatcher.plugins
-        hidden, method = {field for _, field in plugins.kinds.sensitive_fields()}, plugins.called(name)
-        types = {each.name: each.declared for each in method.signature.parameters} if method else {}
-        return ", ".join(
-            f"{key}={MASK if key in hidden else _shown(value, types.get(key))}"
-            for key, value in arguments.items()
-            if key != NAME_ARGUMENT
-        )
 
     def __contains__(self, oid: int) -> bool:
         return any(oid in users for users in self._by_method.values())
@@ -106,15 +88,3 @@ class DiscardedWork:
                     discarded_at=record.at,
                     arguments=record.arguments,
                 )
-
-
-def _shown(value: Any, declared: Type | None) -> str:
-    match value, declared:
-        case list(), ListOf(item):
-            return f"[{', '.join(_shown(each, item) for each in value[:MAX_ARGUMENT_CHARS])}]"
-        case dict(), Record(members=members):
-            shown = (f"{each.name}={_shown(value.get(each.name), each.type)}" for each in members)
-            return f"({', '.join(shown)})"
-        case (None | int() | float(), _) | (_, Choice() | Primitive("reference" | "id")):
-            return str(value)
-    return MASK

@@ -35,7 +35,8 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.discarded import DiscardedWork
 from partition.kernel.loans import Loans
 from partition.kernel.postponed import Delay, Postponed
-from partition.kernel.retries import Entry, Retries
+from partition.kernel.retries import Entry, Retries, owner_of, position_of
+from partition.kernel.shown_arguments import format_arguments
 from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.verdicts import Cause, Verdict, cause_of, decide
@@ -108,7 +109,7 @@ class Executor:
 
     def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
         """Run a handler. Returns None if it will be repeated through `again`."""
-        if self._order.queues and self._queue(invocation, again):
+        if self._order.queues and self.queue(invocation, again):
             return None
         if self._breaker.recent:
             self._apply_breaker(invocation, again)
@@ -153,7 +154,11 @@ class Executor:
 
     def _apply_breaker(self, invocation: Invocation, again: Again) -> None:
         error = self._breaker.refusal(invocation, self._turn.world_time)
-        is_first = self.retries.resumed is None and not getattr(again, "failures", 0)
+        if (resumed := self.retries.resumed) is None:
+            is_first = not getattr(again, "failures", 0)
+        else:  # a queue stops at each timeout by itself, unless the failed calls yield
+            is_failing = self._order.is_failing(invocation.method.name, self._turn.world_time)
+            is_first = resumed.failure.is_queued and is_failing
         if is_first and invocation.policy.retries and invocation.arguments is not None:
             invocation.error = invocation.error or error
 
@@ -196,7 +201,8 @@ class Executor:
             return False
         if rule is WhenBlocked.DEFER and self.loans.queued(obstacle.oid) >= DEFERRED_HANDLERS:
             return False
-        again = self._positioned(again, invocation.partition)
+        if (call := call_of(again)) is not None and call.sender:
+            again = self._positioned(again, invocation.partition)
         self.wait(obstacle, again, invocation.partition, is_awaited=rule is WhenBlocked.HOLD)
         return True
 
@@ -249,13 +255,12 @@ class Executor:
 
     # --- the order of calls ---
 
-    def _queue(self, invocation: Invocation, again: Again) -> bool:
+    def queue(self, invocation: Invocation, again: Again) -> bool:
         """Queue a call behind an earlier one that is being retried, and return whether it has to wait."""
         if (call := call_of(again)) is None or not call.sender or invocation.error is not None:
             return False
-        name, partition = invocation.method.name, partition_of(invocation.me or 0)
-        position = _position_in(partition, call) or inf
-        if not self._order.must_wait(call.sender, call.target, name, position, self._turn.world_time):
+        partition = partition_of(invocation.me or 0)
+        if not self._order.must_wait((call.sender, call.target), _position_in(partition, call) or inf):
             return False
         again = self._positioned(again, partition)
         failure = self._failure(invocation, again, NOT_RUN)
@@ -264,14 +269,14 @@ class Executor:
     def _positioned(self, again: Again, partition: int) -> Again:
         """Give a call its position, unless it has waited here before."""
         call = call_of(again)
-        if isinstance(again, Work) or call is None or not call.sender or _position_in(partition, call):
+        if isinstance(again, Work) or call is None or _position_in(partition, call):
             return again
         return with_position(again, self._objects.allocate(partition))
 
     def object_moved(self, oid: int) -> None:
         """Send the retried and queued calls after their target, where later calls would overtake them."""
         entries = [entry for entry in self.retries.of_target(oid) if entry.failure.is_ordered]
-        for entry in sorted(entries, key=lambda entry: entry.failure.position):
+        for entry in sorted(entries, key=position_of):
             self.retries.forget(entry.work.key)
             self._waiters.resend(entry.work.key, entry.failures)
 
@@ -286,17 +291,19 @@ class Executor:
         client_waits = call is not None and call.client_waits
         verdict = decide(invocation.policy.on_failure, cause, count, client_waits=client_waits)
 
-        self._pace(invocation, error, is_repeated=resumed is not None or count > 1)
+        is_new = resumed.failure.is_queued if resumed else count == 1
         if verdict is not Verdict.RETRY and cause is not Cause.BUG:
-            self.retries.mark_failing(name)
+            self._order.failed_at[name] = self._turn.world_time
+        self._pace(invocation, error, is_repeated=not is_new)
         if verdict is Verdict.REPLY:
             return False
 
-        is_new = resumed.failure.is_queued if resumed else count == 1
         if verdict is Verdict.PARK and is_new and not (error.incident or isinstance(again, Work)):
             self.dispatcher.report(f"{name} is parked: {_reason(error)}")  # it could not even begin
         again = self._positioned(again, invocation.partition)
         failure = self._failure(invocation, again, error, count, is_parked=verdict is Verdict.PARK)
+        if resumed and resumed.failures and not resumed.failure.sender:  # it has yielded its place
+            failure = replace(failure, sender=0)
         work = self._unstored(again, invocation.partition, resumed)
         if not (is_kept := self._keep(work, failure, is_new=is_new)):
             self._record_loss(work, failure, "too much work is parked already; see `cs-cluster call list`")
@@ -340,10 +347,10 @@ class Executor:
         """Store work for its next attempt, unless it is new and the backlog has no room for it."""
         user, method, memory = failure.user, failure.method, self.dispatcher.memory
         self._backlog.is_memory_short = memory is not None and not memory.has_room(self.dispatcher.store.size)
-        is_flood = is_new and method in self._backlog.full.get(user, ())
+        owner = owner_of(work, failure)
+        is_flood = is_new and user and method in self._backlog.full.get(owner, ())
         if is_flood and not self._router.is_local(user) and self.dispatcher.level >= FeatureLevel.RETRIES:
             self._router.send_volatile(user, BacklogFull(user, method))
-        owner = self.retries.owner_of(work, failure)
         if is_new and not work.owner and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
             return False
         work.store(failure)
@@ -382,7 +389,13 @@ class Executor:
         for row in self.retries.describe(above):
             method = self.dispatcher.plugins.internals.get(row.method)
             name = row.object and self.dispatcher.user_name(parse_oid(row.object))
-            yield replace(row, borrows=bool(method and method.signature.borrows), object_name=name or "")
+            arguments = self.retries.entries[parse_oid(row.call)].work.plain_arguments()
+            yield replace(
+                row,
+                borrows=bool(method and method.signature.borrows),
+                object_name=name or "",
+                arguments=format_arguments(self.dispatcher.plugins, row.method, arguments),
+            )
 
     def _record_loss(self, work: Work, failure: Failure, reason: str) -> None:
         self.discarded.add(failure, reason, work.plain_arguments(), work.KIND)

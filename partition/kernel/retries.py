@@ -14,6 +14,7 @@ from collections.abc import Hashable, Iterator
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -21,8 +22,9 @@ from msgspec import Struct
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.errors import NotFound
 from connserver.protocol.ids import format_oid
-from partition.kernel.backlog import ENTRY_BYTES, QUEUED, Backlog
-from partition.kernel.call_order import CallOrder
+from connserver.protocol.records import replace
+from partition.kernel.backlog import ENTRY_BYTES, Backlog
+from partition.kernel.call_order import CallOrder, Pair
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.work import Failure, Work
@@ -30,6 +32,8 @@ from partition.messages.operations import Refusal
 
 TIMEOUT_PAUSE_S: Final = 1.0
 MAX_STALE_ENTRIES: Final = 1_024
+
+position_of: Final = attrgetter("failure.position")
 
 
 class Entry(Struct, eq=False):
@@ -42,6 +46,11 @@ class Entry(Struct, eq=False):
     failures: int
     is_behind: bool = False
     """Whether it is due, and awaits only the removal of an earlier call."""
+
+
+def owner_of(work: Work, failure: Failure) -> int:
+    """Return for whom work counts in the backlog."""
+    return ~failure.user if failure.is_queued else work.owner or failure.user
 
 
 class Retries:
@@ -70,21 +79,16 @@ class Retries:
         """Index failed work, which runs again after a delay."""
         self.forget(work.key)
         size = work.size
-        entry = Entry(work, failure, self.owner_of(work, failure), size and size + ENTRY_BYTES, failure.count)
+        entry = Entry(work, failure, owner_of(work, failure), size and size + ENTRY_BYTES, failure.count)
         self.entries[work.key] = self._by_target.setdefault(failure.target, {})[work.key] = entry
         self._count(entry, 1)
-        if failure.is_ordered:
-            self.order.add(work.key, failure)
-        if failure.is_queued and self._must_wait(failure):
+        if failure.is_queued:
             entry.is_behind = True
         elif delay_s < inf:
             self._schedule(entry, self._turn.world_time + delay_s)
-
-    def owner_of(self, work: Work, failure: Failure) -> int:
-        """Return for whom work counts in the backlog."""
-        if failure.is_queued and not self.order.is_failing(failure.method, self._turn.world_time):
-            return QUEUED
-        return work.owner or failure.user
+        if failure.is_ordered:
+            self.order.add(failure.pair, failure.position, work.key, self._turn.world_time)
+            self._advance(failure.pair)
 
     def _schedule(self, entry: Entry, due: float) -> None:
         entry.is_behind = False
@@ -94,23 +98,18 @@ class Retries:
             self._delayed = sorted(item for item in self._delayed if self._is_current(item[2]))
 
     def _must_wait(self, call: Failure) -> bool:
-        now = self._turn.world_time
-        return call.is_ordered and self.order.must_wait(
-            call.sender, call.target, call.method, call.position, now
-        )
+        return call.is_ordered and self.order.must_wait(call.pair, call.position)
 
-    def _advance(self, sender: int, target: int) -> None:
-        """Schedule the calls of a queue that no longer have to wait."""
-        for entry in map(self.entries.__getitem__, self.order.heads(sender, target)):
-            if entry.is_behind and not self._must_wait(entry.failure):
+    def _advance(self, pair: Pair) -> None:
+        """Schedule the first call of a queue if it is due, after removing those that have to yield."""
+        while entry := self.entries.get(self.order.first(pair)):
+            if entry.is_behind:
                 self._schedule(entry, -inf)
-
-    def mark_failing(self, method: str) -> None:
-        """Let other methods' calls overtake a method, because one of its calls has used up its retries."""
-        was_failing = self.order.is_failing(method, self._turn.world_time)
-        self.order.failed_at[method] = self._turn.world_time
-        for sender, target in () if was_failing else self.order.queues:
-            self._advance(sender, target)
+            call = entry.failure
+            if call.is_queued or not self.order.must_yield(pair, call.method, self._turn.world_time):
+                return
+            self.order.remove(pair, call.position)
+            entry.failure = replace(call, sender=0)
 
     def _is_current(self, entry: Entry) -> bool:
         return self.entries.get(entry.work.key) is entry
@@ -127,14 +126,13 @@ class Retries:
             if not of_target:
                 del self._by_target[entry.failure.target]
             if entry.failure.is_ordered:
-                self.order.remove(entry.work.key, entry.failure)
-                self._advance(entry.failure.sender, entry.failure.target)
+                self.order.remove(entry.failure.pair, entry.failure.position)
+                self._advance(entry.failure.pair)
 
     def _count(self, entry: Entry, sign: int) -> None:
         failure = entry.failure
         self.parked += sign * failure.is_parked
-        is_user = bool(failure.user) and entry.owner != QUEUED
-        self.backlog.count(entry.owner, failure.method, sign * entry.size, is_user=is_user)
+        self.backlog.count(entry.owner, failure.method, sign * entry.size, is_user=bool(failure.user))
 
     def of_target(self, target: int) -> list[Entry]:
         """Return the failed work on an object, the oldest first."""
@@ -149,10 +147,15 @@ class Retries:
     # --- running again ---
 
     def release(self) -> None:
-        """Start all work over, in the order of its failures, because the code has changed."""
+        """Start all work over, because the code has changed.
+
+        It runs in the order of its failures, except that calls swap places to keep their own order.
+        """
         self._delayed, self._ready, self._paused_until = [], {}, {}
         self.order.failed_at.clear()
-        for entry in self.entries.values():
+        entries = self.entries.values()
+        calls = iter(sorted((each for each in entries if each.failure.position), key=position_of))
+        for entry in (next(calls) if each.failure.position else each for each in entries):
             if not entry.work.needs_operator(entry.failure):
                 entry.failures = 0
                 self._schedule(entry, -inf)
@@ -160,6 +163,9 @@ class Retries:
     def pause(self, method: str) -> None:
         """Delay the retries of a method, because one of them has exceeded the time limit."""
         self._paused_until[method] = self._turn.world_time + TIMEOUT_PAUSE_S
+        if self.order.is_failing(method, self._turn.world_time):
+            for pair in list(self.order.queues):
+                self._advance(pair)
 
     def resume_next(self, guard: CrashGuard) -> None:
         """Resume the work that has been due the longest, unless its method is paused."""
@@ -180,7 +186,7 @@ class Retries:
         if not self._delayed or self._delayed[0][0] > now:
             return None
         _, _, entry = heappop(self._delayed)
-        if self._paused_until.get(entry.failure.method, -inf) <= now:
+        if entry.failure.is_queued or self._paused_until.get(entry.failure.method, -inf) <= now:
             return entry
         queue = self._ready.setdefault(entry.failure.method, deque())
         if entry.failures > 1 and not self.order.is_failing(entry.failure.method, now):

@@ -43,6 +43,11 @@ class Failure(Record, omit_defaults=True):
     position: int = 0
 
     @property
+    def pair(self) -> tuple[int, int]:
+        """The key of its queue."""
+        return self.sender, self.target
+
+    @property
     def is_ordered(self) -> bool:
         """Whether later calls wait for it."""
         return bool(self.sender) and not self.is_parked

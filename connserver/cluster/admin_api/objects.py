@@ -226,7 +226,7 @@ class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
 class ParkedCall(AdminRecord):
     """Work whose `method` has failed on `object`. Its `kind` is "call", "then", "timer" or "job".
 
-    Work that can no longer run has the reason in `discarded`, a Unix time, and its `arguments`.
+    Work that can no longer run has the reason in `discarded`, and a Unix time. `arguments` is for display.
     """
 
     call: str

@@ -15,9 +15,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from connserver import telemetry
-from connserver.protocol.ids import format_oid
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.records import replace
-from partition.callbacks.effects import Caller, Outcome
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
 from partition.callbacks.plugin_table import Method
 from partition.features.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
@@ -25,8 +26,9 @@ from partition.features.http.budgets import HttpBudgets
 from partition.features.http.progress import Awaited, Progress
 from partition.features.http.users import HttpUsers
 from partition.kernel.footprints import IRREVERSIBLE, compensates, footprint_of, has_committed
-from partition.messages.operations import Return
+from partition.messages.operations import CallObject, Return
 from partition.messages.pending_requests import PendingRequest
+from partition.objects.kinds import USER
 
 if TYPE_CHECKING:
     from partition.group import Group
@@ -135,7 +137,13 @@ class HttpSteps:
             what = f"the signed webhook {route}" + (f" with the key {key!r}" if key else "")
             remedy = "refund it, or have the provider send it again once the player exists"
             error = LookupError(f"{what} was not delivered: {reason}; {remedy}")
-            self._group.dispatcher.report_failure(handler, error)
+            incident = self._group.dispatcher.report_failure(handler, error)
+            # A reload ends that alert, but not the debt. Providers send a webhook many times.
+            executor, why = self._group.executor, f"{what} found no recipient"
+            if not key or all(row.discarded != why for row in executor.discarded.describe()):
+                player = replace(SYSTEM_CALLER, user=named_id(USER, name), name=name)
+                missing = ClientError("not_found", "an object is missing", incident=incident)
+                executor.list_lost(CallObject(0, handler.name, {}, player, 0), why, missing)
 
     def _wait(
         self, outcome: Outcome, caller: Caller, request: PendingRequest, stored: StoredAnswer | None

@@ -13,6 +13,7 @@ from functools import partial
 from msgspec import Struct
 
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
+from connserver.plugin.rooms import RoomObject
 from connserver.protocol.ids import format_oid, partition_of
 from partition.callbacks import policies
 from partition.callbacks.batches import Step
@@ -23,6 +24,7 @@ from partition.callbacks.plugin_table import Every
 from partition.features.inputs.budgets import SLOWEST_TICK_S
 from partition.features.inputs.queue import MAX_WINDOW_S
 from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sync.publishing import TickUpdates
 from partition.kernel.call_routing import CallRouter
@@ -54,6 +56,7 @@ class PeriodicTasks:
     def __init__(
         self,
         rooms: RoomRegistry,
+        is_over: Callable[[Room], bool],
         inputs: InputRuns,
         updates: TickUpdates,
         outcomes: Outcomes,
@@ -61,6 +64,8 @@ class PeriodicTasks:
         turn: TurnBuilder,
     ) -> None:
         self._rooms = rooms
+        self._is_over = is_over
+        self._retries = outcomes.executor.retries
         self._inputs = inputs
         self._updates = updates
         self._outcomes = outcomes
@@ -116,6 +121,8 @@ class PeriodicTasks:
             room = self._rooms.of_object(oid) if method.room else None
             if (method.room and (room is None or not room.users)) or oid not in self._dispatcher.store:
                 return
+        if room is None and self._has_only_ended_rooms(every, target):
+            return
         name, now = method.name, self._turn.now
         if target.key:
             dt = now - target.ran_at
@@ -144,6 +151,13 @@ class PeriodicTasks:
         if room is not None:
             self._updates.add(room)
         self._turn.end_if_large()
+
+    def _has_only_ended_rooms(self, every: Every, target: _Target) -> bool:
+        """Whether the objects of a plugin's task would be gone, were it not for their failed work."""
+        if not (self._retries.entries and any(issubclass(kind.cls, RoomObject) for kind in every.kinds)):
+            return False
+        oids = [target.oid] if target.oid else every.objects(self._dispatcher.store, target.partition)
+        return all(room and self._is_over(room) for room in map(self._rooms.with_transactions, oids))
 
     def _run_alone(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
         """Run a task in a transaction of its own, unless it is paused after a timeout."""

@@ -40,7 +40,9 @@ class Scheduler:
         self.sweeps = Sweeps(
             core.number, core.objects, core.calls, outcomes, router, turn, core.host.unarchived_bytes
         )
-        self.periodic_tasks = PeriodicTasks(core.rooms, inputs, sync.tick_updates, outcomes, router, turn)
+        self.periodic_tasks = PeriodicTasks(
+            core.rooms, rooms.members.is_over, inputs, sync.tick_updates, outcomes, router, turn
+        )
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
         expiry = Expiry(rooms.members, sessions.terminator, router, turn)
         self.ticks = Ticks(

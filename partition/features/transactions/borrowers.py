@@ -259,6 +259,10 @@ class Borrowers:
             self._send(borrow, following)
         elif address.oid != borrow.call.target:
             self._refuse(borrow, _not_found(borrow, address.oid))
+        elif self._executor.queue(
+            self._calls.invocation(borrow.call, address.oid), replace(borrow, copies=[], to=address)
+        ):
+            self._release(borrow)  # the call ahead of it may create its target
         elif borrow.call.missing_ok or borrow.timer:
             self._end(borrow, Outcome())
         else:

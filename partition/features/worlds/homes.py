@@ -207,6 +207,8 @@ class Homes:
         # What the entity did here must not be rolled back once it is gone.
         self._transients.save(partition_of(body))
         self._record_cause()
+        if handover.data is None and body != handover.entity:
+            self._executor.object_deleted(handover.entity)  # its failed work is not listed under the body
         if body == handover.entity:
             self._at_home(handover)  # at once, or a queued call would find neither a body nor a locator
         else:

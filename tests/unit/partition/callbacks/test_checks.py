@@ -225,6 +225,8 @@ NO = [
     (False, "banned"),
     {"ok": False},
     {"allowed": False},
+    {"success": False},
+    (None, Refused("banned")),
     {"error": "banned"},
     HttpResponse(status=403),
     Result(False),

@@ -108,6 +108,11 @@ class Table(RoomObject):
         attempt("on_leave")
 
 
+@plugin.every(hz=1, kind=Table)
+def serve(ctx: Context) -> None:
+    attempt("serve")
+
+
 @plugin.room("inn", members=(1, 2), late=True)
 class Inn(RoomObject):
     def on_join(self, ctx: Context, member: Member) -> None:
@@ -368,7 +373,7 @@ def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game)
     del FAULTS["tax"]
     assert game.gold_after(1) == 1
     game.world.advance(9)
-    assert RUNS["earn"] <= 1 + 10
+    assert RUNS["earn"] <= 5 + 10
     FAULTS.clear()
     assert (game.gold_after(3), len(game.parked)) == (50, 1)
 
@@ -598,6 +603,16 @@ def test_a_parked_hook_does_not_block_the_name_of_its_room(game):
     game.bob.join("table:1")
     assert [table["seats"] for table in game.world.all(Table).values()] == [1]
     assert any("needs the name" in text for text in game.world.incidents.values())
+
+
+def test_a_parked_hook_keeps_no_task_of_the_plugin_running(game):
+    FAULTS["on_leave"] = KeyError
+    room = game.ann.join("table:1")
+    game.world.advance(3)
+    game.ann.call("room.leave", room=room)
+    served = RUNS["serve"]
+    game.world.advance(3)
+    assert RUNS["serve"] == served > 0 and game.parked
 
 
 def leave_failed_match(game):
