@@ -280,7 +280,11 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
             "call then object user incident reason job job_id",
             (f"{5:016x}", "world.paid", f"{1:016x}", "ben", INCIDENT, "", "", ""),
             (f"{6:016x}", "", "", "", "", "the mailbox is full", "world.mail", "order-17"),
-        )
+        ),
+        "discarded": rows(
+            "call method arguments object object_name user discarded",
+            (f"{9:016x}", "world.refund", "gold=5", f"{1:016x}", "", "ben", "its object was deleted"),
+        ),
     },
     "call.list_waiting": lambda _: {
         "jobs": rows("call job job_id user state", (f"{8:016x}", "world.think", "move-3", "ben", "queued")),

@@ -171,6 +171,7 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
         "fishing: 1.0 → 1.1",
     ),
     ("failures", ["Retry world.paid for ben"], "call.retry", {"call": f"{5:016x}"}, "The call succeeded"),
+    ("failures", ["Remove world.refund for ben", "Remove"], "call.abandon", {"call": f"{9:016x}"}, "removed"),
     (
         "failures",
         ["Abandon world.mail for server", "Abandon"],

@@ -74,3 +74,10 @@ def test_other_requests_raise_no_alert() -> None:
     assert {send(world, path, wrong) for path in SIGNED_PATHS for wrong in ("", SIGNATURE[::-1])} == {403}
     assert send(world, "/open") == send(world, "/lookup", method="GET") == 404
     assert not alerts(world) and not world.incidents
+
+
+def test_a_payment_is_listed_once_and_outlasts_a_reload() -> None:
+    world = TestWorld([shop()])
+    assert send(world, "/on") == send(world, "/on") == 404
+    world.use([shop()])
+    assert [(row.user, "'order-17'" in row.discarded) for row in world.discarded] == [("ghost", True)]
