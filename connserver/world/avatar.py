@@ -233,9 +233,9 @@ class Avatar(Entity):
     def _cs_deleted(self, ctx: Context, result: Result) -> None:
         if result.ok or result.error == "refused":
             self.remove()
-        else:  # a last attempt, which is parked if it fails, and then listed as discarded
-            ctx.call(self, type(self).on_delete)
-            ctx.call(self, Avatar._remove)
+        else:  # a last attempt, which stays listed as discarded work if it fails
+            ctx.timer("cs-delete").set(type(self).on_delete, after_s=0)
+            ctx.timer("cs-remove").set(Avatar._remove, after_s=0.01)
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

@@ -26,7 +26,7 @@ class Discarded(StoredRecord):
     failure: Failure
     reason: str
     at: float
-    arguments: str = ""
+    shown_arguments: str = ""
 
 
 class DiscardedWork:
@@ -86,5 +86,5 @@ class DiscardedWork:
                     object_name=self._dispatcher.user_name(record.failure.target) or "",
                     discarded=record.reason,
                     discarded_at=record.at,
-                    arguments=record.arguments,
+                    arguments=record.shown_arguments,
                 )

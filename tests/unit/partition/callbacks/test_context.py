@@ -120,6 +120,7 @@ def test_effects_keep_the_order_of_the_calls(stage: Stage) -> None:
             arguments={"thing": "sword"},
             then="stage.took",
             deferred=False,
+            sender=ANN,
         ),
         SetTimer(oid=ANN, name="respawn", method="stage.take", due=6.0, arguments={"thing": "x"}),
         SetTimer(

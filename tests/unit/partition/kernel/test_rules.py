@@ -290,6 +290,8 @@ def fail(scene: Scene, name: str, error: BaseException, times: int = 1000) -> st
     assert script.failures
     assert scene.world.incidents or isinstance(error, Refused) or times == 1, "the failure is invisible"
     before, failures = scene.outcome(), script.failures
+    if handler.policy == STORED and before == "nothing" and not isinstance(error, Refused):
+        assert scene.world.discarded, "the loss is not listed"
     if before == "parked" and isinstance(error, Exception) and "crash" not in handler.differs:
         scene.world.restart(1)
         scene.advance(3, step_s=1)
@@ -374,6 +376,7 @@ def replace_after_failure(scene: Scene, name: str, error: BaseException) -> str:
     script.handler = name
     deploy(scene)
     scene.advance(3, step_s=1)
+    assert scene.world.discarded, "the loss is not listed"
     return scene.outcome()
 
 
