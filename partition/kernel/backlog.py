@@ -23,6 +23,7 @@ from connserver.limits import (
 ENTRY_BYTES: Final = 512
 """What each piece of work counts beside its arguments."""
 NOBODY: Final = 0, ~0
+"""The owners of the work that no user has caused."""
 REMOTE_BAR_S: Final = 30.0
 """How long another group's report lasts. The next failure there renews it."""
 

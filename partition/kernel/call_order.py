@@ -26,11 +26,11 @@ Pair: TypeAlias = tuple[int, int]
 
 
 class _Queue(Struct):
-    """`records` has the IDs of the stored calls by position. The heap can have further positions."""
+    """The position and the ID of each stored call. The heap can also have calls that are gone."""
 
     since: float
-    records: dict[int, int] = {}
-    heap: list[int] = []
+    calls: set[tuple[int, int]] = set()
+    heap: list[tuple[int, int]] = []
 
 
 class CallOrder:
@@ -44,26 +44,26 @@ class CallOrder:
     def add(self, pair: Pair, position: int, record: int, now: float) -> None:
         """Index a stored call."""
         queue = self.queues.get(pair) or self.queues.setdefault(pair, _Queue(now))
-        queue.records[position] = record
-        heappush(queue.heap, position)
+        queue.calls.add((position, record))
+        heappush(queue.heap, (position, record))
 
-    def remove(self, pair: Pair, position: int) -> None:
+    def remove(self, pair: Pair, position: int, record: int) -> None:
         """Undo `add`."""
         queue = self.queues[pair]
-        del queue.records[position]
-        while queue.heap and queue.heap[0] not in queue.records:
+        queue.calls.remove((position, record))
+        while queue.heap and queue.heap[0] not in queue.calls:
             heappop(queue.heap)
-        if not queue.records:
+        if not queue.calls:
             del self.queues[pair]
 
     def first(self, pair: Pair) -> int:
         """Return the ID of a queue's first call, or 0."""
         queue = self.queues.get(pair)
-        return 0 if queue is None else queue.records[queue.heap[0]]
+        return 0 if queue is None else queue.heap[0][1]
 
     def must_wait(self, pair: Pair, position: float) -> bool:
         """Whether an earlier call has to run first."""
-        return pair in self.queues and self.queues[pair].heap[0] < position
+        return pair in self.queues and self.queues[pair].heap[0][0] < position
 
     def is_failing(self, method: str, now: float) -> bool:
         """Whether a call of this method has recently used up its retries."""

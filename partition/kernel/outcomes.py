@@ -137,7 +137,7 @@ class Outcomes:
                 self.image_listeners[image.kind](image)
             if image.data is None:
                 self._transients.forget(image.oid)
-                self.executor.object_deleted(image.oid)  # first, so that failed timers are reported
+                self._discard_failed_work(image.oid)  # first, so that failed timers are listed
                 if not outcome.keeps_timers:
                     self.timers.take(image.oid)
                 self.deleted.emit(image.oid)
@@ -153,6 +153,12 @@ class Outcomes:
                 listener()
         if self._store.deleted_users:
             self.users_deleted.emit(outcome)
+
+    def _discard_failed_work(self, body: int) -> None:
+        """Work is indexed by its object's own ID. For one that has moved here, a timer's failure has that."""
+        if entries := self.executor.retries.entries:
+            timers = [entries[timer.oid] for timer in self.timers.of_objects({body}) if timer.oid in entries]
+            self.executor.object_deleted(timers[0].failure.target if timers else body)
 
     def save_transients(self, oid: int) -> None:
         """Save the transient fields of an object's partition with this turn."""

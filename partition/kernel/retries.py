@@ -108,7 +108,7 @@ class Retries:
             call = entry.failure
             if call.is_queued or not self.order.must_yield(pair, call.method, self._turn.world_time):
                 return
-            self.order.remove(pair, call.position)
+            self.order.remove(pair, call.position, entry.work.key)
             entry.failure = replace(call, sender=0)
 
     def _is_current(self, entry: Entry) -> bool:
@@ -126,7 +126,7 @@ class Retries:
             if not of_target:
                 del self._by_target[entry.failure.target]
             if entry.failure.is_ordered:
-                self.order.remove(entry.failure.pair, entry.failure.position)
+                self.order.remove(entry.failure.pair, entry.failure.position, entry.work.key)
                 self._advance(entry.failure.pair)
 
     def _count(self, entry: Entry, sign: int) -> None:
