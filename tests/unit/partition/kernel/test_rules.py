@@ -179,7 +179,8 @@ STALE = {"lent neighbor": "stale done+ok", "long loan": "stale done+ok"}  # a gu
 VOLATILE = {"crash": "done or nothing"}  # it is only in memory until it runs
 WAITS = {"chunk outage": "done"}  # nothing would repeat it
 SKIPPED = dict.fromkeys(("lent neighbor", "remote chunk", "long loan"), "nothing")  # its room cannot wait
-REMOVED = {"timeouts": "6x nothing", "exception": "2x nothing"}  # a later user must not inherit the avatar
+# Its last attempt gets one retry here, because the clock advances in whole seconds.
+REMOVED = {"timeouts": "7x nothing", "exception": "2x nothing"}  # a later user must not inherit the avatar
 COUNTED = {  # the result of a sweep has only counts
     "timeouts": "5x failed",
     **dict.fromkeys(("exception", "refusal"), "1x failed"),
