@@ -40,7 +40,7 @@ class GroupCall(ParkedCall, kw_only=True):
     group: int
 
 
-class ParkedCalls(AdminRecord):
+class ParkedCalls(AdminRecord, omit_defaults=True):
     """The parked calls of all groups, and those that can no longer run."""
 
     calls: list[GroupCall]

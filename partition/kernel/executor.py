@@ -366,7 +366,7 @@ class Executor:
         self.retries.abandon(entry, error)
 
     def list_lost(self, call: CallObject, reason: str, error: ClientError | None = None) -> None:
-        """List work that ends without an entry in `retries`. The caller reports the incident."""
+        """List work that ends without an entry in `retries`. It reports no incident."""
         caller, last = call.caller, Refusal.of(error) or NOT_RUN
         last = replace(last, reason=_reason(last))
         failure = Failure(call.method, call.target, caller.user, caller.name, last, 0, False)

@@ -127,7 +127,8 @@ def test_released_libraries_play_on_a_3d_map_until_it_has_floors(cluster, start_
     (tmp_path / "level.obj").write_text(obj_text(*HOUSE, [(0, -1, 12), (1, -1, 12), (1, -1, 13)]))
     cluster.ask("plugin", "reload", "yard")
     for output in released:
-        assert "outdated\n" in output and "floors above each other" in output.readline()
+        # A released library can report one more chunk after it has left.
+        assert "outdated\n" in output and any("floors above each other" in line for line in output)
     assert all(f"{chr(200)}\n" in output for output in current)
 
 

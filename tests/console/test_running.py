@@ -109,7 +109,7 @@ def test_a_room_is_closed_from_both_sides_with_one_audit_entry_each(page: Page, 
         ines.good("chat.join", room="two", id=1)
         assert page.call("room.close", room="chat:one") == {"room": "chat:one", "members": 1}
         assert running.ask("room", "close", "chat:two") == {"room": "chat:two", "members": 1}
-    assert page.call("call.list") == running.ask("call", "list") == {"calls": [], "discarded": []}
+    assert page.call("call.list") == running.ask("call", "list") == {"calls": []}
     entries = [row for row in page.call("operator.history")["operations"] if row["operation"] == "room.close"]
     assert [(row["operator"], row["arguments"]) for row in entries] == [
         (getuser(), {"room": "chat:two"}),

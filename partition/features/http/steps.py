@@ -131,19 +131,16 @@ class HttpSteps:
 
     def _report_undelivered(self, payment: Payment, reason: str) -> None:
         route, key, name, handler, verified = payment
-        if handler.payment:
+        if handler.payment or verified:
             log.warning("payment.undelivered", route=route, key=key, name=name, reason=reason)
-        if verified:  # without a signature, anybody could raise the alert
-            what = f"the signed webhook {route}" + (f" with the key {key!r}" if key else "")
-            remedy = "refund it, or have the provider send it again once the player exists"
-            error = LookupError(f"{what} was not delivered: {reason}; {remedy}")
-            incident = self._group.dispatcher.report_failure(handler, error)
-            # A reload ends that alert, but not the debt. Providers send a webhook many times.
-            executor, why = self._group.executor, f"{what} found no recipient"
-            if not key or all(row.discarded != why for row in executor.discarded.describe()):
-                player = replace(SYSTEM_CALLER, user=named_id(USER, name), name=name)
-                missing = ClientError("not_found", "an object is missing", incident=incident)
-                executor.list_lost(CallObject(0, handler.name, {}, player, 0), why, missing)
+        if not verified:
+            return  # without a signature, anybody could raise the alert
+        why = f"the signed webhook {route}{f' with the key {key!r}' if key else ''} found no recipient"
+        executor = self._group.executor
+        if not key or all(row.discarded != why for row in executor.discarded.describe()):  # providers retry
+            player = replace(SYSTEM_CALLER, user=named_id(USER, name), name=name)
+            missing = ClientError("not_found", "see `payment.undelivered` in the log")
+            executor.list_lost(CallObject(0, handler.name, {}, player, 0), why, missing)
 
     def _wait(
         self, outcome: Outcome, caller: Caller, request: PendingRequest, stored: StoredAnswer | None

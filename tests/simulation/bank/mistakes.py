@@ -112,14 +112,14 @@ def the_newest_waiter_goes_first(next_borrower, lock):
     return (lock.borrowers[user] if len(lock.borrowers[user]) > 1 else lock.borrowers.pop(user)).pop()
 
 
-@mistake(Executor, "_keep")
-def a_failed_timer_is_dropped(keep, executor, work, failure, **options):
-    return work.KIND != "timer" and keep(executor, work, failure, **options)
+@mistake(Executor, "_fail")
+def a_failed_timer_is_dropped(fail, executor, invocation, outcome, again):
+    return getattr(again, "KIND", "") != "timer" and fail(executor, invocation, outcome, again)
 
 
-@mistake(Executor, "_keep")
-def a_failed_call_is_dropped(keep, executor, work, failure, **options):
-    return failure.method != "bank.set_timer" and keep(executor, work, failure, **options)
+@mistake(Executor, "_fail")
+def a_failed_call_is_dropped(fail, executor, invocation, outcome, again):
+    return invocation.method.name != "bank.set_timer" and fail(executor, invocation, outcome, again)
 
 
 @mistake(Retries, "restore")

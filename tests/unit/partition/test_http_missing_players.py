@@ -53,17 +53,16 @@ def send(world: TestWorld, path: str, signature: str = SIGNATURE, method: str = 
     return world.http(method, path, body=BODY, headers=headers).status
 
 
-def alerts(world: TestWorld) -> list[str]:
-    return [row["incident"] for group in world._cluster.groups for row in group.dispatcher.failing()]
+def alerts(world: TestWorld) -> int:
+    return sum(group.executor.unresolved for group in world._cluster.groups)
 
 
 @pytest.mark.parametrize("path", SIGNED_PATHS)
 def test_the_alert_has_what_a_refund_needs(path: str) -> None:
     world = TestWorld([shop()])
     assert send(world, path) == 404
-    [incident] = alerts(world)
-    text = world.incidents.pop(incident)
-    assert f"POST {path} with the key 'order-17' was not delivered: there is no user 'ghost'" in text
+    text = str(world.discarded)
+    assert alerts(world) == 1 and f"POST {path} with the key 'order-17' found no recipient" in text
     assert not any(private in text for private in (SECRET, SIGNATURE, "4242-4242"))
     world.login("ghost")
     assert send(world, path) < 300 and not world.incidents
