@@ -109,13 +109,13 @@ def cluster(place: Path) -> Iterator[Cluster]:
         started.up()
         damage_an_object(started)
         silent = started.pid("gw-n3-0")
-        wait_for("a gateway that is left down", lambda: crash(started, "gw-n2-0"), 30)
         user = names_in_groups("user", "ann", GROUPS)[0]
         with login(started.gateways[0], user) as voice:
             voice.good("bell.set")
             started.ask("plugin", "detach", "bell")
+            # After the detach, which is slow on a busy machine: the gateway stays down for only 30 s.
+            wait_for("a gateway that is left down", lambda: crash(started, "gw-n2-0"), 30)
             voice.good("alarm.sleep")
-            assert voice.call("alarm.fail")["error"] == "plugin_error"
             database = stack.enter_context(connected(started))
             database.execute("LOCK TABLE objects, newer IN ACCESS EXCLUSIVE MODE")
             voice.good("alarm.sleep")
@@ -180,7 +180,6 @@ def alerts(cluster: Cluster) -> set[str]:
         "clients-refused",
         "gateway-silent",
         "object-damaged",
-        "plugin-failing",
         "plugin-unloadable",
         "process-down",
         "storage-lagging",
@@ -199,6 +198,15 @@ def test_alert_metrics_identify_their_subject(cluster: Cluster) -> None:
         (samples,) = (family.samples for family in families if family.name == "connserver_alert_info")
     expected = {"severity": "critical", "about": "process", "subject": "gw-n2-0", "name": "process-down"}
     assert any(expected.items() <= sample.labels.items() for sample in samples)
+
+
+def test_a_failing_handler_raises_an_alert(cluster: Cluster) -> None:
+    def fail() -> bool:
+        voice.call("alarm.fail")  # it keeps failing, because a new primary would not know of earlier failures
+        return "plugin-failing" in alerts(cluster)
+
+    with login(cluster.gateways[0], names_in_groups("user", "eve", GROUPS)[0]) as voice:
+        wait_for("the alert", fail, 20)
 
 
 def test_backlogs_raise_alerts_until_they_have_drained(cluster: Cluster, place: Path) -> None:
