@@ -122,7 +122,13 @@ class Resident:
         self.events: list[int] = []
         self._number = number
         self._line = Line(world.gateways[number % len(world.gateways)])
-        self._token = str(self._line.ask({"msg": "login", "user": user})["resume"])
+        self._token = wait_for("a group that accepts logins", self._log_in, 30)
+
+    def _log_in(self) -> str:
+        """Return the resume token, or "" while a log that the test has filled refuses requests."""
+        answer = self._line.ask({"msg": "login", "user": self.user})
+        assert answer["status"] == 0 or answer["error"] in ("overloaded", "unavailable"), answer
+        return str(answer.get("resume", ""))
 
     def ask(self, msg: str, **fields: Any) -> Fields:
         """Send a request that must succeed, and keep its reply."""
