@@ -20,6 +20,7 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from connserver.storage.embedded import PORT, USER
+from partition.features.sessions.rejections import MIN_PLAYERS
 from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.ports import free_port
@@ -207,6 +208,17 @@ def test_a_failing_handler_raises_an_alert(cluster: Cluster) -> None:
 
     with login(cluster.gateways[0], names_in_groups("user", "eve", GROUPS)[0]) as voice:
         wait_for("the alert", fail, 20)
+
+
+def test_calls_of_a_removed_method_raise_an_alert(tmp_path: Path) -> None:
+    """It has a single node of its own, because only the primary that has made the change counts them."""
+    with new_cluster(nodes=1, groups=1, plugins=[plugin_folder(tmp_path / "bell", "bell", BELL)]) as single:
+        single.up()
+        single.ask("plugin", "detach", "bell")
+        for number in range(MIN_PLAYERS):
+            with login(single.gateways[0], f"player{number}") as voice:
+                assert voice.call("bell.set")["error"] == "unknown_method"
+        wait_for("the alert", lambda: "calls-rejected" in alerts(single), 20)
 
 
 def test_backlogs_raise_alerts_until_they_have_drained(cluster: Cluster, place: Path) -> None:
