@@ -6,7 +6,7 @@ for its backoff, and the others hold no loans.
 
 A series of endless loops would stall a queue for good, and one player could so stall a room's calls for all
 others. A method is therefore *failing* for a while after a call has used up its retries, and its failed calls
-then leave any queue that is older than PATIENCE_S.
+then leave any queue that is older than MAX_STALL_S.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 FAILING_S: Final = 60.0
-PATIENCE_S: Final = 5.0
+MAX_STALL_S: Final = 5.0
 """Long enough for all retries of one call."""
 
 Pair: TypeAlias = tuple[int, int]
@@ -71,4 +71,4 @@ class CallOrder:
 
     def must_yield(self, pair: Pair, method: str, now: float) -> bool:
         """Whether a failed call of this method has to leave its queue."""
-        return self.is_failing(method, now) and now > self.queues[pair].since + PATIENCE_S
+        return self.is_failing(method, now) and now > self.queues[pair].since + MAX_STALL_S

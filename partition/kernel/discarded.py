@@ -48,7 +48,7 @@ class DiscardedWork:
             self._by_method.setdefault(record.failure.method, {})[oid] = record.failure.user
 
     def add(self, failure: Failure, reason: str, arguments: Mapping[str, Any], kind: str = "call") -> None:
-        """List work. The caller reports the incident."""
+        """List work, without reporting an incident."""
         if self._dispatcher.level < FeatureLevel.UPDATES:
             return  # the previous release would not erase a user from the record
         users = self._by_method.setdefault(failure.method, {})

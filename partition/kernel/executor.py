@@ -4,7 +4,7 @@ A caller passes an `Invocation`, which names its policy, and says how to come ba
 final outcome to apply, or None if the executor has kept the work for a later attempt.
 
 Invariant: stored work ends in one visible way. It commits, the game refuses it, its error reaches whatever
-awaits it, or it is parked. Work that has to be discarded is an incident, and stays listed.
+awaits it, or it is parked. Work that has to be discarded stays listed for operators.
 """
 
 from __future__ import annotations

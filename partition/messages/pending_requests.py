@@ -62,7 +62,7 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @property
     def kind(self) -> RequestType:
-        """Who has sent the request. The encoding has no field for that."""
+        """The type of the request's sender. The encoding has no field for that."""
         return "http" if self.kept_s else "call" if self.continuation else "session"
 
     @property

@@ -1,4 +1,4 @@
-"""Who waits for a call that is retried, and who does not. The simulator adds loans, crashes and splits."""
+"""Which calls queue behind one that is retried. The simulator adds loans, crashes and splits."""
 
 from collections import Counter
 
