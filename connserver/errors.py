@@ -218,6 +218,13 @@ class StorageError(ConnServerError):
     """PostgreSQL cannot be started, reached or used; the message says where and what to do."""
 
 
+class DatabaseUnreachable(StorageError):
+    """PostgreSQL accepts no connection."""
+
+    code: ClassVar[str] = "database_unreachable"
+    """The `reason_code` of the storage process."""
+
+
 class AwaitingSplit(StorageError):
     """The worker of a new group has loaded its objects, and cannot serve until `group` is split.
 

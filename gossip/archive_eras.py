@@ -97,6 +97,10 @@ class EraUpdates:
         count = self._failures[group] = self._failures.get(group, 0) + 1
         self._retry_at[group] = now + RETRY_S.delay(count)
 
+    def forget(self) -> None:
+        """Forget which eras were raised."""
+        self._raised.clear()
+
     def next_due(self, after: float = -inf) -> float | None:
         """When to call `due` again if nothing happens before; only times later than `after`."""
         times = [*self._retry_at.values(), *self._check_at.values()]
@@ -141,6 +145,11 @@ class ArchiveEras:
         self._rows = rows
         for group, era in self._updates.due(rows, self._loop.time()):
             self._run(partial(self._raise, group, era), self._raised, group, era)
+
+    def start_over(self) -> None:
+        """Raise all eras again, because the database was replaced."""
+        self._updates.forget()
+        self._retry()
 
     def _retry(self) -> None:
         now = self._loop.time()

@@ -30,6 +30,7 @@ from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
 from connserver.runtime.timers import CoalescedTimers
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ownership import ArchiveAccess
+from connserver.storage.replacement import store_replacement, stored_replacement
 from connserver.transport import sockets
 from connserver.transport.driver import Port, create_process_loop, open_context
 from connserver.transport.pipes import PipeServer
@@ -47,6 +48,7 @@ from gossip.effects import (
     Reconnect,
     SendLocal,
     SendPeer,
+    StoreArchive,
     StoreIncarnation,
     StoreLevel,
     StorePlacement,
@@ -221,7 +223,11 @@ class Daemon:
         self._lifeline.ready(endpoint)
 
     def _archive(self, options: ProcessOptions) -> ArchiveAccess:
-        dsn = options.storage_dsn or embedded_dsn(options.locations.storage_dir)
+        dsn = (
+            stored_replacement(options.config).dsn
+            or options.storage_dsn
+            or embedded_dsn(options.locations.storage_dir)
+        )
         return ArchiveAccess(dsn, self._node.node_placement.cluster_id, has_log=True)
 
     def _metrics(self) -> list[Sample]:
@@ -377,7 +383,7 @@ class Daemon:
                 case SendPeer(peer, message):
                     outcome = self._open_links.send(peer, GOSSIP_TOPIC, _for_peer(message))
                     queue.extend(self._after(outcome, message))
-                case StoreIncarnation() | StorePlacement() | StoreLevel() | StoreSettings():
+                case StoreIncarnation() | StorePlacement() | StoreLevel() | StoreSettings() | StoreArchive():
                     self._store(effect)
                 case Reconnect(peer, settings):
                     self._open_links.reconnect(peer, Locations(with_shared(self._options.config, settings)))
@@ -411,7 +417,9 @@ class Daemon:
     def _after(self, outcome: SendResult, message: Any) -> list[NodeEffect]:
         return [] if outcome is SendResult.YES else self._node.not_sent(message, self._loop.time())
 
-    def _store(self, effect: StoreIncarnation | StorePlacement | StoreLevel | StoreSettings) -> None:
+    def _store(
+        self, effect: StoreIncarnation | StorePlacement | StoreLevel | StoreSettings | StoreArchive
+    ) -> None:
         try:
             match effect:
                 case StoreIncarnation(incarnation):
@@ -422,6 +430,9 @@ class Daemon:
                     self._folder.keep_level(level)
                 case StoreSettings(settings):
                     store_settings(self._folder.path, settings)
+                case StoreArchive(replacement):
+                    store_replacement(self._options.config, replacement)
+                    self._eras.start_over()
         except OSError as error:
             log.error("folder.cannot_write", folder=str(self._folder.path), reason=str(error))
             self.announce_exit(

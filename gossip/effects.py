@@ -11,6 +11,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.messages import ArchiveReplacement
 from connserver.config.active_settings import NodeSettings
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.placement.placement import Placement
@@ -59,6 +60,12 @@ class StoreSettings(Struct, frozen=True):
     """Store the active settings. If that fails, the process exits."""
 
     settings: NodeSettings
+
+
+class StoreArchive(Struct, frozen=True):
+    """Store the database that replaces a lost one. If that fails, the process exits."""
+
+    replacement: ArchiveReplacement
 
 
 class Reconnect(Struct, frozen=True):
@@ -111,6 +118,7 @@ NodeEffect = (
     | StorePlacement
     | StoreLevel
     | StoreSettings
+    | StoreArchive
     | Reconnect
     | Place
     | ForgetCrash

@@ -18,9 +18,16 @@ from typing import Any
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.server import Handlers
-from connserver.cluster.admin_api.topology import FinishUpgrade, PrepareGroup, SpreadGroups, UpgradeFinished
+from connserver.cluster.admin_api.topology import (
+    FinishUpgrade,
+    PrepareGroup,
+    ReplaceArchive,
+    SpreadGroups,
+    UpgradeFinished,
+)
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
+    ArchiveReplacement,
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -40,6 +47,7 @@ from gossip.admin.answers import AdminAnswers
 from gossip.admin.incidents import IncidentHandler, no_incidents
 from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
+from gossip.alerts.last_copies import unarchived_groups
 from gossip.alerts.local import clock_alerts, local_alerts
 from gossip.bootstrap import NodePlacement
 from gossip.cluster_view import ClusterView, place_of
@@ -48,6 +56,7 @@ from gossip.effects import (
     NodeEffect,
     Place,
     SendPeer,
+    StoreArchive,
     StoreIncarnation,
     StoreLevel,
     StorePlacement,
@@ -119,6 +128,7 @@ class GossipNode:
             FinishUpgrade.handled_by(self._finish_upgrade),
             SpreadGroups.handled_by(self._spread_groups),
             PrepareGroup.handled_by(self._prepare_group),
+            ReplaceArchive.handled_by(self._replace_archive),
         )
         self.local_processes = LocalProcesses(
             identity,
@@ -133,6 +143,7 @@ class GossipNode:
             self._observe, logs, self.local_processes.submit, probe
         )
         self._logs = logs
+        self._archive = startup.archive
         self._wall_ms = startup.wall_ms
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
@@ -345,6 +356,25 @@ class GossipNode:
         self._updates.changed(Urgency.AT_ONCE)
         return Empty()
 
+    def _replace_archive(self, request: ReplaceArchive, now: float) -> Empty:
+        """The generation is at least the Unix time, so it also exceeds one that only a dead node knows."""
+        known = [
+            each.archive.generation for each in self.admin_answers.cluster.records.values() if each.archive
+        ]
+        generation = max(self._wall_ms() // 1000, self._archive.generation, *known) + 1
+        self._adopt_archive(ArchiveReplacement(generation, request.dsn))
+        return Empty()
+
+    def _adopt_archive(self, new: ArchiveReplacement | None) -> None:
+        """Switch to the database that replaces a lost one, unless this node knows a later one."""
+        old = self._archive
+        # The DSNs decide between two commands that chose the same generation.
+        if new and new.dsn and (new.generation, new.dsn) > (old.generation, old.dsn or new.dsn):
+            self._archive = new
+            self._effects.append(StoreArchive(new))
+            self._warn("archive.replaced", generation=new.generation)
+            self._updates.changed(Urgency.AT_ONCE)
+
     def _activate_level(self, level: int) -> None:
         """Store and activate a higher feature level."""
         self._effects.append(StoreLevel(level))
@@ -383,6 +413,7 @@ class GossipNode:
         for record in records:
             try:
                 if self.records.peers.receive(record):
+                    self._adopt_archive(record.archive)
                     self._updates.changed(Urgency.STATE)
             except ValueError as error:
                 self._warn("record.refused", node=peer, about=record.node[:40], reason=str(error))
@@ -511,6 +542,7 @@ class GossipNode:
         is_urgent = self.records.own.update(self._build_record(refusal, now), now)
         if self.admin_answers.update(self._view.cluster_state(self.local_processes.reports.processes)):
             self._publish_routes(now)
+        self._workers.unarchived = unarchived_groups(self.admin_answers.cluster)
         self._publisher.pacing.has_news |= is_urgent
         if is_urgent and self._publisher.pacing.is_news_due(now):
             self._send_heartbeat(now)
@@ -570,6 +602,7 @@ class GossipNode:
             planned=[*self._view.planned_groups.firsts],
             task=reports.task,
             failed_steps=self._operations.failed_steps(),
+            archive=self._archive if self._archive.generation else None,
         )
 
     def _send_heartbeat(self, now: float) -> None:

@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import ArchiveReplacement
 from connserver.cluster.release import release
 from connserver.config import Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
@@ -23,6 +24,7 @@ from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.errors import ConfigError
 from connserver.limits import SMALL_CLUSTER_NODES
 from connserver.protocol.ids import PARTITIONS
+from connserver.storage.replacement import stored_replacement
 from connserver.system import usable_cores
 from gossip.membership.membership import MembershipTiming
 from gossip.peers.admission import NodeIdentity
@@ -60,6 +62,7 @@ class StartupState(Struct, frozen=True, kw_only=True):
     crashes: Sequence[WorkerCrash] = ()
     level: int = FeatureLevel.FIRST
     settings: StartupSettings = field(default_factory=StartupSettings)
+    archive: ArchiveReplacement = field(default_factory=ArchiveReplacement)
 
 
 def read_startup_state(
@@ -84,6 +87,7 @@ def read_startup_state(
         wall_ms=lambda: round(time.time() * 1000),
         clock=time.monotonic,
         timing=timing,
+        archive=stored_replacement(config),
         crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),
         settings=StartupSettings(
             stored=_stored_settings(config, node, folder),

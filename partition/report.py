@@ -67,6 +67,8 @@ def report(
         waits=describe_waits(primary.group) if primary else [],
         backlogs=backlogs(primary.group) if primary else [],
         rejected=primary.group.rejections.broken_methods() if primary else [],
+        is_refilling=bool(primary and archive and backup and archive.archived_op < backup.archived),
+        has_checkpoint=state.checkpointer.is_saved,
         full_mb=full_mb,
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,

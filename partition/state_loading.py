@@ -1,6 +1,7 @@
-"""Loads the group's state when a worker starts: from the archive, or else from the primary.
+"""Loads the group's state when a worker starts: from the archive, the primary or a checkpoint.
 
 The primary is asked if the archive is down, or older than the start of the log, as a replaced database is.
+Without a primary, the node's checkpoint is used if it has one.
 If the archive belongs to another cluster and there is no primary, the group starts empty at op 0 and replays
 its log, provided that the log is complete.
 
@@ -13,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
@@ -21,6 +23,7 @@ from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetSnapshot, Image, RouteEntry, SnapshotPart
 from connserver.errors import AwaitingSplit, StorageError, WireError
+from connserver.storage.checkpoints import DAMAGE, Checkpoint
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import channels, sockets
 from partition.archive.sql import Snapshot, open_snapshot
@@ -85,6 +88,7 @@ class StateLoader:
         on_prepared: Callable[[Store], object],
         split_again: Callable[[ArchiveAccess], object],
         on_progress: Callable[[int], None] = lambda objects: None,
+        checkpoints: Callable[[], list[Checkpoint]] = list,
     ) -> None:
         self._loop = loop
         self._context = context
@@ -105,6 +109,7 @@ class StateLoader:
         """
         self._split_again = split_again
         self._on_progress = on_progress
+        self._checkpoints = checkpoints
         self._steps = 0
         """Counts the batches and other steps of loading, to tell a large archive from a hung one."""
         self._primary_sends = False
@@ -116,7 +121,7 @@ class StateLoader:
             loaded = await self._try()
             if loaded is not None and not self._is_new_enough(loaded):
                 del loaded  # two copies may not fit into memory
-                loaded = await self._from_primary()
+                loaded = await self._from_primary() or await self._from_checkpoint()
             if loaded is not None and self._is_new_enough(loaded):
                 return loaded
             await self._pause()
@@ -164,7 +169,30 @@ class StateLoader:
                 raise MemoryError from error
             self.is_foreign = isinstance(error, ForeignArchive)
             self._on_waiting(str(error), error.code if isinstance(error, AwaitingSplit) else "")
-        return await self._from_primary() or (self._from_log() if self.is_foreign else None)
+        loaded = await self._from_primary() or await self._from_checkpoint()
+        return loaded or (self._from_log() if self.is_foreign else None)
+
+    async def _from_checkpoint(self) -> LoadedState | None:
+        usable = [each for each in self._checkpoints() if (each.era, each.op) >= self._required()]
+        if not usable:
+            return None
+        checkpoint = usable[-1]
+        try:
+            store = await asyncio.to_thread(self._read_checkpoint, checkpoint)
+        except (*DAMAGE, OSError) as error:
+            log.error("checkpoint.unreadable", file=str(checkpoint.path), reason=str(error))
+            if isinstance(error, DAMAGE):  # it must no longer count as a copy
+                with suppress(OSError):
+                    checkpoint.path.rename(checkpoint.path.with_suffix(".damaged"))
+            return None
+        log.warning("worker.loaded_from_checkpoint", op=checkpoint.op, objects=len(store))
+        return LoadedState(store, checkpoint.op, checkpoint.era, archived=0)
+
+    def _read_checkpoint(self, checkpoint: Checkpoint) -> Store:
+        load = self._new_load()
+        for images in checkpoint.read():
+            load.add(images)
+        return load.finish()
 
     def _from_log(self) -> LoadedState | None:
         """The state before the first entry of the log, if the log has entries and may begin there."""

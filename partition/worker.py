@@ -235,6 +235,7 @@ class Worker:
             self._access,
             self._group,
             self._listener.endpoint,
+            node_dir=self._options.locations.node_dir(self._options.node),
             route=lambda: self._routes.entry(self._group),
             load_plugins=self._load_plugins,
             on_loaded=self._on_loaded,
@@ -605,6 +606,7 @@ class Worker:
 
     def _report(self) -> WorkerReport:
         self._state.reclaimer.check_growth()
+        self._state.protect(self._role)
         if self._memory is not None:
             self._memory.measure()
             if self._memory.must_free() and self._state.backup is not None:

@@ -10,18 +10,22 @@ import gc
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
+from pathlib import Path
 
 from connserver import telemetry
-from connserver.cluster.messages import Image, RouteEntry
+from connserver.cluster.messages import Image, Role, RouteEntry
 from connserver.cluster.states import ArchiveStateName
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
 from connserver.errors import AwaitingSplit, PluginLoadError
+from connserver.storage.checkpoints import stored_checkpoints
 from connserver.storage.ownership import ArchiveAccess
+from connserver.storage.replacement import stored_replacement
 from connserver.transport import sockets
 from partition.archive import outcomes as outcomes
 from partition.archive.archiver import Archiver
 from partition.archived_groups import split_again
+from partition.checkpointer import Checkpointer, TakeSnapshot
 from partition.load_progress import LoadProgress
 from partition.objects.groups import GROUPS, groups_in, known_groups
 from partition.objects.memory import MemoryLimit
@@ -30,9 +34,6 @@ from partition.objects.store import Store
 from partition.reclaimer import Reclaimer
 from partition.serving.backup import Backup
 from partition.state_loading import LoadedState, StateLoader
-
-TakeSnapshot = Callable[[Callable[[int, Iterable[Image]], None]], None]
-"""Calls a function with the complete committed state and its op, as soon as possible."""
 
 log = telemetry.get_logger(__name__)
 
@@ -54,6 +55,7 @@ class WorkerState:
         group: int,
         endpoint: str,
         *,
+        node_dir: Path,
         route: Callable[[], RouteEntry | None],
         load_plugins: Callable[[Store], None],
         on_loaded: Callable[[], None],
@@ -96,7 +98,23 @@ class WorkerState:
             self._prepare,
             split_again,
             self._progress.advance,
+            lambda: stored_checkpoints(node_dir, group),
         )
+        self.checkpointer = Checkpointer(node_dir, group)
+
+    def protect(self, role: Role) -> None:
+        """Keep a checkpoint while the archive is unusable, and follow a replacement of the database."""
+        if (dsn := stored_replacement(self._config).dsn) and dsn != self._access.dsn:
+            self._access.dsn = dsn
+            if self.archiver is not None:
+                self.archiver.wake()
+        is_loaded = self.backup is not None and self.backup.era == role.era
+        take_snapshot = (self._take_snapshot or self._snapshot_of_backup) if is_loaded else None
+        self.checkpointer.update(role, take_snapshot, self._loop.time())
+
+    def _snapshot_of_backup(self, on_snapshot: Callable[[int, Iterable[Image]], None]) -> None:
+        assert self.backup is not None
+        on_snapshot(self.backup.applied, self.backup.store.snapshot() + self.backup.split_off)
 
     @property
     def archive_state(self) -> ArchiveStateName:

@@ -45,6 +45,7 @@ CHECKING: Final = "(checking)"
 
 GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable"]]
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
+LOADED: Final = frozenset[WorkerStateName]({"serving", "ready"})
 WorkerRoleName: TypeAlias = Extensible[Literal["primary", "draining", "backup"]]
 RestartPhaseName: TypeAlias = Extensible[Literal["", "asks", "turn", "returns", "upgrade", "failed"]]
 JobStateName: TypeAlias = Extensible[Literal["queued", "retrying", "running"]]
@@ -75,6 +76,7 @@ CriticalAlertName = Literal[
     "worker-full",
     "object-damaged",
     "plugin-unloadable",
+    "archive-incomplete",
     "storage-foreign",
     "storage-down",
 ]

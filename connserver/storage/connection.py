@@ -24,7 +24,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import TupleRow
 
 from connserver import system
-from connserver.errors import StorageError
+from connserver.errors import DatabaseUnreachable, StorageError
 from connserver.storage import loopback
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
@@ -158,7 +158,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
             prepare_threshold=None,  # planning is cheap, and some poolers cannot handle them
         )
     except (psycopg.Error, OSError) as error:
-        raise StorageError(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
+        raise DatabaseUnreachable(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
     connection.bounds = bounds
     if (major := major_version(connection)) < OLDEST_SERVER:
         connection.close()

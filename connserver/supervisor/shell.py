@@ -23,8 +23,10 @@ from connserver.protocol.records import replace
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.runtime.process import ENTRY_MODULES
 from connserver.runtime.timers import until_next_multiple
+from connserver.storage.replacement import external_dsn, replacement_file
 from connserver.supervisor.added_gateways import AddedGateways
 from connserver.supervisor.console_request import ConsoleWatcher
+from connserver.supervisor.control_file import ControlFile
 from connserver.supervisor.events import (
     LEFT_DOWN,
     AllStopped,
@@ -134,6 +136,7 @@ class Supervisor:
         self._placement = default_placement(config)
         self._added = AddedGateways(locations.cluster_dir)
         self._console = ConsoleWatcher(locations.cluster_dir)
+        self._replacement = ControlFile(replacement_file(config))
         self._schema = self._needed_schema()
         self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
@@ -275,6 +278,8 @@ class Supervisor:
         schema_before, self._schema = self._schema, self._needed_schema()
         if self._schema > schema_before:
             self.restart((STORAGE,))
+        if self._replacement.has_changed():
+            self.restart(tuple(name for name in (STORAGE, SQL, BACKUP) if name in self._tree))
         if self._configs.reload() and self._reporter is not None:
             self._reporter.outdated = self._configs.outdated
             self._reporter.changed()
@@ -399,7 +404,7 @@ class Supervisor:
     def _spawn(self, spec: ProcessSpec) -> None:
         config = self._configs.of(spec.node) if spec.role in ENTRY_MODULES else self._configs.host
         # A worker can start while storage is down, so it gets the last known DSN.
-        dsn = config.storage.dsn or self._tree.last_endpoint(STORAGE)
+        dsn = external_dsn(config) or self._tree.last_endpoint(STORAGE)
         options = {
             "role": spec.role,
             "node": spec.node,

@@ -20,11 +20,12 @@ from typing import Final
 
 from connserver import telemetry
 from connserver.cluster.feature_levels import stored_feature_level
-from connserver.errors import StorageError
+from connserver.errors import DatabaseUnreachable, StorageError
 from connserver.runtime.free_space import disk_full_problem
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
+from connserver.storage.replacement import external_dsn
 from connserver.system.event_loop import new_standard_loop
 from connserver.util.backoff import Backoff
 
@@ -60,8 +61,8 @@ class StorageProcess:
     async def run(self) -> int:
         """Run until asked to stop (returns 0) or until the embedded server fails (returns 1)."""
         try:
-            if self._options.config.storage.dsn:
-                await self._watch_external(self._options.config.storage.dsn)
+            if dsn := external_dsn(self._options.config):
+                await self._watch_external(dsn)
             else:
                 await self._run_embedded()
         except Stopped:
@@ -160,7 +161,9 @@ class StorageProcess:
                 await self._pause(CHECK_INTERVAL_S)
             except StorageError as error:
                 log.warning("storage.unreachable", reason=str(error))
-                self._lifeline.waiting(str(error))
+                self._lifeline.waiting(
+                    str(error), error.code if isinstance(error, DatabaseUnreachable) else ""
+                )
                 ensured = False  # the server may come back as a different one, without tables
                 failures += 1
                 await self._pause(RETRY_S.delay(failures))

@@ -33,6 +33,7 @@ from msgspec import Struct, field
 
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import ProcessStateName
+from connserver.errors import DatabaseUnreachable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.events import (
     LACKS_MEMORY,
@@ -275,6 +276,8 @@ class ProcessTree:
         if pid == process.pid and process.state in (ProcessState.STARTING, ProcessState.READY):
             process.reason, process.reason_code = reason, code
             process.is_waiting = True
+            # Workers need not wait for a lost database: they can load from a primary or a checkpoint.
+            process.was_ready |= code == DatabaseUnreachable.code
             self._set_state(process, ProcessState.STARTING)
 
     def _on_exited(self, process: _Process, event: Exited, now: float) -> None:

@@ -33,7 +33,7 @@ from connserver.cluster.messages import (
     Routes,
     WorkerRecord,
 )
-from connserver.cluster.states import BACKUP, CHECKING, LIVING, ArchiveStateName, StorageStateName
+from connserver.cluster.states import BACKUP, CHECKING, LIVING, LOADED, ArchiveStateName, StorageStateName
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert
@@ -68,7 +68,7 @@ def status(
         nodes=[_node(cluster, name) for name in cluster.states],
         processes=[_process(process) for process in cluster.processes],
         gateways=[_gateway(node, gateway) for node, gateway in _living_gateways(cluster)],
-        groups=[_group(cluster, entry) for entry in routes],
+        groups=[group_status(cluster, entry) for entry in routes],
         storage=_storage(cluster, routes),
         alerts=merged_alerts(alerts),
         operations=convert(operations, list[OperationStatus], from_attributes=True),
@@ -208,9 +208,12 @@ def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
     )
 
 
-def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
+def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
+    """Describe a group and its replicas."""
     worker = cluster.worker(entry.node, entry.group) if entry.node else None
-    commit = replica_status.group_commit(replica_status.positions(cluster, entry))
+    positions = replica_status.positions(cluster, entry)
+    workers = {name: row for name in positions if (row := cluster.worker(name, entry.group))}
+    commit = replica_status.group_commit(positions)
     waits = worker.waits if worker and entry.state == "ready" else []
     return GroupStatus(
         id=entry.group,
@@ -231,6 +234,9 @@ def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         reason=replica_status.why(cluster, entry),
         move=move_condition(cluster, entry),
         since=cluster.placement.since[entry.group] if cluster.placement else FIRST_CONFIG,
+        is_trimmed=any(row.base for row in positions.values()),
+        loaded=[name for name, row in workers.items() if row.state in LOADED],
+        checkpoints=[name for name, row in workers.items() if row.has_checkpoint],
     )
 
 

@@ -25,6 +25,7 @@ SEVERITIES: Final[dict[AlertName, SeverityName]] = {
 """All alerts by name. docs/reference/alerts.md says what to do about each."""
 
 AFTER_S: Final[dict[AlertName, float]] = {
+    "archive-incomplete": 3.0,
     "node-stopped": 600.0,
     "memory-low": 30.0,
     "clock-off": 10.0,

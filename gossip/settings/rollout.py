@@ -14,7 +14,7 @@ An upgrade replaces the supervisor too, so a task of the host performs the hando
 settings, and waits for UPGRADING. The nodes of one host are upgraded together.
 
 Invariant: two nodes never restart at once, nor one while another replays its log. If one does not come back,
-the others keep their settings.
+the others keep their settings. No restart ends the last complete copy of a group.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from connserver.cluster.admin_api.status import (
 from connserver.cluster.messages import Heartbeat, NodeRecord, OperationRecord, RouteEntry
 from connserver.cluster.states import LIVING, RestartPhaseName
 from connserver.runtime.process import ENTRY_MODULES
+from gossip.alerts.last_copies import restart_risk
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY
 from gossip.settings.replay import Replays
@@ -155,6 +156,7 @@ class Rollout:
             for name in self._peers(cluster)
         )
         self.reason = next(filter(None, blockers), "") or _upgrade_in_progress(cluster)
+        self.reason = self.reason or (restart_risk(cluster, routes) if is_outdated else "")
         if self.phase is RestartPhase.RESTARTING and now - self._begun_at >= RESTART_TIMEOUT_S:
             self.reason = "other nodes do not serve its groups, or its supervisor does not restart it"
         if not is_outdated or self.reason:

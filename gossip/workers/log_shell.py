@@ -35,6 +35,7 @@ from connserver.errors import WireError
 from connserver.runtime.free_space import DISK_FULL, free_memory
 from connserver.runtime.process import abort_with_traceback
 from connserver.runtime.timers import CoalescedTimers
+from connserver.storage.checkpoints import carry_into_era, remove_checkpoints, stored_checkpoints
 from connserver.system import boot_clock_ns, boot_id, is_suspended
 from gossip.consensus.protocol import ConfigId, LogDiscarded, Publish, ReplicaNodes, SendTo, Write
 from gossip.consensus.records import Boot
@@ -191,6 +192,8 @@ class LogShell:
     ) -> None:
         """See `Replication.place`."""
         self._files.use(level)
+        for group in {each.group for each in stored_checkpoints(self._folder)} - groups.keys():
+            remove_checkpoints(self._folder, group)  # it has moved to other nodes
         self.machine.place(cluster_id, groups, level, self._loop.time(), wanted, since)
         if self._full:
             self.machine.disk_full(True, self._loop.time())
@@ -277,7 +280,10 @@ class LogShell:
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
         """Begin a new era of a group. Returns why that is impossible, or ""."""
+        old = self.machine.status(group)
         refusal = self.machine.begin_era(group, base, above, self._loop.time())
+        if base is None and not refusal and old and (new := self.machine.status(group)):
+            carry_into_era(self._folder, group, old.era, new.era, new.head)
         self._flush_soon()
         return refusal
 

@@ -281,6 +281,8 @@ class Replication:
     def _send(self, worker: WorkerProcess, message: Any) -> None:
         if isinstance(message, Role) and message.grant and self.workers.clocks is not None:
             message = replace(message, clock=self.workers.clocks.start())
+        if isinstance(message, Role) and message.group in self.workers.unarchived:
+            message = replace(message, needs_checkpoint=True)
         self._effects.append(SendToProcess(worker.identity, message))
 
     def exited(self, pid: int, now: float) -> None:

@@ -101,6 +101,8 @@ class WorkerProcesses:
         self.waiting: dict[int, WorkerProcess] = {}
         self.clocks: SharedClock | None = None
         """The cluster's clock, which primaries follow. The node sets it."""
+        self.unarchived: frozenset[int] = frozenset()
+        """The groups whose workers must write checkpoints. The node sets them."""
         self._node = node
         self._exited: dict[int, WorkerProcess] = {}
         self._last_grants: dict[int, int] = {}
@@ -204,5 +206,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
-        record.rejected,
+        record.rejected, record.is_refilling, record.has_checkpoint,
     )  # fmt: skip

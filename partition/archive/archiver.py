@@ -73,6 +73,8 @@ class Archiver:
         cluster_history_days: Callable[[], int] = lambda: 0,
     ) -> None:
         self._access = access
+        self._dsn = access.dsn
+        """The DSN of the latest connection."""
         self._group = group
         self._on_outcome = on_outcome
         self._machine = ArchiveMachine(
@@ -131,6 +133,12 @@ class Archiver:
         with self._changed:
             self._machine.promote(view, time.monotonic())
             self._changed.notify()
+
+    def wake(self) -> None:
+        """Connect now, even if idle, because the DSN has changed."""
+        with self._changed:
+            if self._machine.active:
+                self.promote(self._machine.view)
 
     def demote(self) -> None:
         """Stop writing and only buffer. A write in progress may still commit."""
@@ -222,6 +230,8 @@ class Archiver:
 
     def _perform(self, action: Action) -> None:
         try:
+            if isinstance(action, Write | Check) and self._dsn != self._access.dsn:
+                raise StorageError("the archive is moving to another database")
             match action:
                 case Open():
                     self._open()
@@ -246,6 +256,7 @@ class Archiver:
 
     def _open(self) -> None:
         self._disconnect()
+        self._dsn = self._access.dsn
         bounds = replace(sql.WRITE_BOUNDS, idle_ms=round(1000 * (self._interval_s + LOST_S)))
         connection = self._access.connect(f"archive of group {self._group}", bounds)
         with self._changed:

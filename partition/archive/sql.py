@@ -6,7 +6,7 @@ until the commit. A snapshot reads rows, view and `archived_op` in one REPEATABL
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -214,7 +214,9 @@ def _insert_new_groups(connection: BoundedConnection, group: int, last: int, ima
         return
     for new in groups:
         if now_last < groups.firsts[new] <= last:
-            begin = split_base_op(new)
+            # A replaced database learns of an old split without the objects, which the new group supplies.
+            own_layout = object_id(groups.firsts[new], GROUPS_LOCAL)
+            begin = split_base_op(new) if any(image.oid == own_layout for image in images) else 0
             connection.execute(INSERT_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
             connection.execute(INSERT_HISTORY_GROUP, (new, begin, group))
     connection.execute(SHRINK_GROUP, (now_last, group))
@@ -279,7 +281,7 @@ def _find_deleted(
     return deleted
 
 
-def statements(images: Collection[Image]) -> Iterator[list[Image]]:
+def statements(images: Iterable[Image]) -> Iterator[list[Image]]:
     """Split the images into batches for one statement each, limited by rows and bytes."""
     rows: list[Image] = []
     size = 0

@@ -61,6 +61,7 @@ def group_status(number: int, replicas: Sequence[str] = NODES, **fields: object)
         endpoint="",
         state="ready",
         reason="",
+        is_trimmed=False,
     )
     return replace(group, **fields)
 

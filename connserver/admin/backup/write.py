@@ -19,7 +19,9 @@ from connserver.admin.polling import attempts, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.errors import ClusterError
+from connserver.cluster.last_copy import REPAIR_ARCHIVE
+from connserver.errors import ClusterError, StorageError
+from connserver.storage.replacement import external_dsn
 from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
 
@@ -85,11 +87,14 @@ def write_backup(
 
     with write_errors(path), replacing(path, owner=Owner.current()) as stream, ExitStack() as stack:
         if is_online:
-            dsn = config.storage.dsn or embedded_dsn(locations.storage_dir)
+            dsn = external_dsn(config) or embedded_dsn(locations.storage_dir)
         else:
             dsn = stack.enter_context(database_of_stopped(config, locations))
-        with connect(dsn, "backup", Bounds()) as connection:
-            major = major_version(connection)
+        try:
+            with connect(dsn, "backup", Bounds()) as connection:
+                major = major_version(connection)
+        except StorageError as error:
+            raise StorageError(f"{str(error).rstrip('?.')}. {REPAIR_ARCHIVE}; then try again") from None
         programs = programs_for_server(major, locations.storage_dir, progress.show)
         if is_online:
             as_of = wait_until_archived(admin, dsn)
@@ -145,13 +150,16 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
     Return the time that it has reached, in UTC.
     """
     from connserver.admin.backup.loading import READ_MOMENT
+    from connserver.admin.host.archive_refill import missing_groups
     from connserver.storage.connection import Bounds, connect, storage_errors
 
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
         started_at = connection.execute("SELECT now()").fetchone()
         admin.clock.sleep(STATUS_DELAY_S)
+        status = None
         with suppress(ClusterError):
-            commits = {group.id: group.commit for group in admin.call(GetStatus()).groups}
+            status = admin.call(GetStatus())
+            commits = {group.id: group.commit for group in status.groups}
 
             def is_archived() -> bool:
                 # A group that a split has created meanwhile has no entry.
@@ -159,6 +167,12 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
                 return all(group.archived >= commits.get(group.id, 0) for group in groups)
 
             until(admin.clock, is_archived, ARCHIVE_TIMEOUT_S)
+        if status is not None and (missing := missing_groups(status, dsn)):
+            raise ClusterError(
+                f"PostgreSQL lacks data of group {missing[0]} that was archived before, so nothing was "
+                "written. If the database is new, try again when `cs-cluster status` shows no alert; "
+                "otherwise check that all machines use the same one"
+            )
 
         for _ in attempts(admin.clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
             is_later, moment = connection.execute(READ_MOMENT, started_at).fetchone() or (True, "")

@@ -21,6 +21,7 @@ from connserver.admin.drill.targets import (
     health_problem,
     room_names,
 )
+from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import status_with_gateways
@@ -77,6 +78,8 @@ def prepare_drill(
     remote = [name for name, pid in victim.processes if not is_local_process(name, pid)]
     if remote:
         raise ClusterError(f"{', '.join(remote)} does not run on this host; run the drill on its host")
+    if not victim.gateway:
+        protect_last_copies(admin, [[victim.node]])
     return _plan(admin.config, status, victim, per_s, seconds), victim
 
 

@@ -42,6 +42,7 @@ from connserver.protocol.names import CONDUCT
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
+from connserver.storage.replacement import external_dsn
 from partition.archive.former_states import StoredState, former_state
 from partition.archive.redaction import REDACTED
 from partition.features.worlds.records import HANDOVER, body_id, locator_id
@@ -485,7 +486,7 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
             f"the change history is disabled: set history_days under [storage] in {admin.config.file}, and "
             "run `cs-cluster apply`"
         )
-    dsn = storage.dsn or embedded_dsn(admin.locations.storage_dir)
+    dsn = external_dsn(admin.config) or embedded_dsn(admin.locations.storage_dir)
     positions = [admin.call(GetLogPosition(group=group)).op for group in admin.groups]
     declarations = Declarations.read(admin)
     with connect(dsn, "history", BOUNDS) as connection, storage_errors(dsn):

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.host.archive_refill import prepare_database, wait_until_refilled
 from connserver.admin.host.database import require_database
 from connserver.admin.host.prerequisites import storage_problem
 from connserver.admin.host.secret_access import require_access
@@ -22,14 +23,17 @@ from connserver.admin.host.tasks import HostTask, follow_task, run_detached
 from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.output_files import save, write_errors
 from connserver.admin.roles import OPERATOR
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
+from connserver.cluster.states import LIVING
 from connserver.config import ClusterConfig
 from connserver.config.editing import with_values
 from connserver.config.shared import shared_text, with_shared
-from connserver.errors import ClusterError
-from connserver.storage.connection import describe_dsn
+from connserver.errors import ClusterError, StorageError
+from connserver.storage.connection import Bounds, connect, describe_dsn
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.relocation import relocate
+from connserver.storage.replacement import external_dsn
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.supervisor.task_file import running_task
 from connserver.util.files import replace_file
@@ -37,6 +41,7 @@ from connserver.util.text_file import decode_text, encode_like
 
 KIND: Final = "relocate"
 COPYING: Final = "copying it to the new database"
+REFILL: Final = "refill"
 DSN_FILE: Final = "database.secret"
 """Beside cluster.toml."""
 
@@ -45,37 +50,72 @@ def has_moved_to(admin: Admin, dsn: str) -> bool:
     """Whether all nodes of this host use the database `dsn`. Raises ClusterError if they do not run."""
     read_snapshot(admin)
     running = read_settings(admin.locations.cluster_dir).values()
-    return all(with_dsn(config).storage.dsn == dsn for config in running)
+    return all(external_dsn(with_dsn(config)) == dsn for config in running)
 
 
-def check_move(admin: Admin, dsn: str) -> str:
+def is_embedded(admin: Admin) -> bool:
+    """Whether any node of this host still uses the embedded PostgreSQL."""
+    running = read_settings(admin.locations.cluster_dir).values()
+    return not all(config.storage.dsn or config.storage.dsn_file for config in running)
+
+
+def is_lost(admin: Admin) -> bool:
+    """Whether the cluster cannot use its database, so that the workers must refill the new one."""
+    if is_embedded(admin):
+        return not _accepts(embedded_dsn(admin.locations.storage_dir))
+    return read_snapshot(admin).status.storage.state == "down" or not _accepts(external_dsn(admin.config))
+
+
+def _accepts(dsn: str) -> bool:
+    try:
+        connect(dsn, "move", Bounds()).close()
+    except StorageError:
+        return False
+    return True
+
+
+def check_move(admin: Admin, dsn: str, *, refills: bool = False) -> str:
     """Raise ConnServerError if the archive cannot move to `dsn`. Returns a description of that database."""
     from gossip.admin.upgrade import refuse_unfinished
 
     running = [*read_settings(admin.locations.cluster_dir).values()]
     if running[0].local.open_login:
         raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
-    if all(config.storage.dsn or config.storage.dsn_file for config in running):
+    status, was_embedded = read_snapshot(admin).status, is_embedded(admin)
+    if not was_embedded and not refills:
         raise ClusterError(
-            "this cluster does not use the embedded PostgreSQL. To move between other servers, use "
-            "PostgreSQL's replication, or `cs-cluster backup` and `up --from`"
+            "this cluster does not use the embedded PostgreSQL, and its database works. To move between "
+            "other servers, use PostgreSQL's replication, or `cs-cluster backup` and `up --from`"
         )
-    if admin.config.local.secrets.dsn_file is not None:
+    if refills and any(
+        node.state in LIVING and 0 < node.level < FeatureLevel.UPDATES for node in status.nodes
+    ):
+        raise ClusterError(
+            "some nodes run an earlier version, which cannot replace a lost database. Keep them running, and "
+            "create an empty database at the old address"
+        )
+    if was_embedded and admin.config.local.secrets.dsn_file is not None:
         raise ClusterError(
             "local.toml or CS_DSN_FILE names a DSN file, which would override the move; remove that"
         )
-    refuse_unfinished(read_snapshot(admin).status.level)
+    refuse_unfinished(status.level)
     require_database(dsn, "move", admin.locations.owner)
-    if fault := storage_problem(replace(admin.config, storage=replace(admin.config.storage, dsn=dsn))).fault:
+    if fault := storage_problem(admin.config, dsn).fault:
         raise ClusterError(fault)
-    with write_errors(admin.config.file):  # after the copy, it would be too late to find out
-        admin.config.file.open("r+b").close()
+    if was_embedded:
+        with write_errors(admin.config.file):  # after the copy, it would be too late to find out
+            admin.config.file.open("r+b").close()
     return describe_dsn(dsn)
 
 
 @operation("storage.move", OPERATOR, Effect.DISRUPTS, in_console=False)
-def move_archive(admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Progress) -> None:
-    """Move the archive to a `dsn` that `check_move` has accepted. `dsn_file` has it, if given."""
+def move_archive(
+    admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Progress, refills: bool = False
+) -> None:
+    """Move the archive to a `dsn` that `check_move` has accepted. `dsn_file` has it, if given.
+
+    With `refills`, the embedded PostgreSQL is lost, so nothing is copied.
+    """
     if dsn_file is None:
         dsn_file = admin.config.file.with_name(DSN_FILE)
         if admin.config.storage.dsn_file == dsn_file and admin.config.storage.dsn != dsn:
@@ -86,7 +126,9 @@ def move_archive(admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Pro
             replace_file(dsn_file, f"{dsn}\n", owner=admin.locations.owner)
     require_access([dsn_file], admin.locations.owner)
     first = OperationRecord(KIND, "archive", 1, 2, COPYING)
-    run_detached(admin, first, move_task, [str(dsn_file.absolute())], progress=progress)
+    run_detached(
+        admin, first, move_task, [str(dsn_file.absolute()), *([REFILL] if refills else [])], progress=progress
+    )
 
 
 def follow_running_move(admin: Admin, progress: Progress) -> bool:
@@ -99,7 +141,7 @@ def follow_running_move(admin: Admin, progress: Progress) -> bool:
 
 
 def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
-    """Copy the archive and switch to it, in the process of a detached task. The argument is the DSN file."""
+    """Copy the archive and switch to it, in a detached task. The arguments: the DSN file, and any REFILL."""
 
     def show(progress: str) -> None:
         task.step(1, f"{COPYING}: {progress}")
@@ -107,17 +149,23 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
 
     dsn_file, storage_dir = Path(arguments[0]), admin.locations.storage_dir
     dsn = with_dsn(_with_file(admin.config, dsn_file)).storage.dsn
-    task.say("Copying the archive. Players keep playing, and their changes wait in the replicated log.")
-    relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
+    if REFILL in arguments:
+        prepare_database(admin, dsn)
+    else:
+        task.say("Copying the archive. Players keep playing, and their changes wait in the replicated log.")
+        relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
+        task.show("")
+        task.say("The copy is complete.")
     _write_setting(admin.config.file, dsn_file)
-    task.show("")
-    task.say(f"The copy is complete. {admin.config.file.name} now reads the DSN from {dsn_file}.")
+    task.say(f"{admin.config.file.name} now reads the DSN from {dsn_file}.")
     task.step(2, "restarting the nodes with the new database")
     before, running = read_snapshot(admin), read_settings(admin.locations.cluster_dir)
     first = next(iter(running.values()))
     config = _with_file(with_shared(first, before.settings.text or shared_text(first)), dsn_file)
     change = plan_change(config, running, before.settings)
     follow_change(admin, change, before, propose_change(admin, change, before), task.say)
+    if REFILL in arguments:
+        wait_until_refilled(admin, dsn, task)
     task.say(f"The archive has moved. Delete {storage_dir}, which still has the old copy of all data.")
 
 

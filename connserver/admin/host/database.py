@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from connserver.errors import ClusterError, StorageError
+from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as, name_of
 from connserver.util.files import Owner
 
@@ -29,7 +30,7 @@ def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator
     from connserver.storage.embedded import EmbeddedPostgres
     from connserver.storage.lock import StateLock
 
-    folder, owner, dsn, stack = locations.cluster_dir, locations.owner, config.storage.dsn, ExitStack()
+    folder, owner, dsn, stack = locations.cluster_dir, locations.owner, external_dsn(config), ExitStack()
     try:
         with acting_as(owner):
             stack.enter_context(StateLock(folder))
@@ -52,7 +53,7 @@ def existing_database(config: ClusterConfig) -> Iterator[str]:
 
     folder = config.local.state_dir / config.cluster.name
     if config.storage.dsn:
-        yield config.storage.dsn
+        yield external_dsn(config)
     elif is_running(config):
         yield embedded_dsn(Locations(config).storage_dir)
     elif any(folder.glob("storage/pg*")):

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
 from connserver.admin.client import Admin
+from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.tasks import cancel_task
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, ignore, operation
 from connserver.admin.polling import Clock, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
@@ -38,10 +39,15 @@ class Shutdown(AdminRecord, omit_defaults=True):
 
 
 @operation("down", OPERATOR, Effect.DISRUPTS, in_console=False)
-def stop_host(admin: Admin) -> Shutdown:
-    """Shut down this host's processes, if they are running. An upgrade of this host ends first."""
+def stop_host(admin: Admin, allow_harm: bool = False, *, say: Callable[[str], None] = ignore) -> Shutdown:
+    """Shut down this host's processes, if they are running. An upgrade of this host ends first.
+
+    Without `allow_harm`, refuses to end the last complete copy of a group.
+    """
     folder = admin.locations.cluster_dir
     lock = folder / LOCK_FILE
+    if not allow_harm and is_locked(lock):
+        protect_last_copies(admin, say=say)
     # Opened at their current end, so that only this shutdown's lines are read.
     worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
     is_upgrading = (task := running_task(folder)) is not None and task.kind == "upgrade"

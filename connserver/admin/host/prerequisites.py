@@ -19,6 +19,7 @@ from connserver.admin.host.secret_access import access_problem, renewal_problem,
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
+from connserver.storage.replacement import external_dsn
 from connserver.util.extras import missing_extra
 from connserver.util.files import replace_file
 
@@ -195,9 +196,21 @@ def remember_file(config: ClusterConfig, folder: Path) -> None:
         replace_file(folder / LAST_FILE, str(config.file.absolute()), sync=False)
 
 
-def storage_problem(config: ClusterConfig) -> Finding:
-    """Check that the configured PostgreSQL accepts enough connections, and that the tables can be created."""
-    if not config.storage.dsn:
+def replaced_database(config: ClusterConfig) -> Finding:
+    """Note that the configuration still names a database that `storage move` has replaced."""
+    from connserver.storage.connection import describe_dsn
+
+    if (dsn := external_dsn(config)) == config.storage.dsn:
+        return Finding()
+    remedy = f"write its DSN into {config.storage.dsn_file}"
+    if config.storage.dsn_file is None:
+        remedy = f"change `dsn` in {config.file.name} when all machines are next stopped"
+    return Finding(note=f"the archive has moved to {describe_dsn(dsn)}, which the cluster uses; {remedy}")
+
+
+def storage_problem(config: ClusterConfig, dsn: str = "") -> Finding:
+    """Check that PostgreSQL, or else `dsn`, accepts enough connections, and that tables can be created."""
+    if not (dsn or config.storage.dsn):
         return Finding()
     from connserver.config.groups import current_group_count
     from connserver.storage.connection import Bounds, connect, storage_errors
@@ -205,7 +218,7 @@ def storage_problem(config: ClusterConfig) -> Finding:
     from connserver.storage.schema import require_create_privilege
     from connserver.storage.tables import own_tables
 
-    dsn = config.storage.dsn
+    dsn = dsn or external_dsn(config)
     try:
         with connect(dsn, "check", Bounds()) as connection, storage_errors(dsn):
             row = connection.execute(

@@ -18,6 +18,7 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.load import SECRET_FILE
 from connserver.config.locations import CERTIFICATES
 from connserver.errors import ClusterError, StorageError
+from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as, owner_of
 from connserver.util.quantities import counted, megabytes
 
@@ -118,7 +119,7 @@ def _question(
     files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))
     places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
     if config.storage.dsn:
-        places.append(f"PostgreSQL ({describe_dsn(config.storage.dsn)})")
+        places.append(f"PostgreSQL ({describe_dsn(external_dsn(config))})")
     cluster_id = _cluster_id(config, folder) if config.storage.dsn else ""
     try:
         with counting(config, show) as connection:
@@ -174,7 +175,7 @@ def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) ->
         if config.storage.dsn:
             cluster_id = _cluster_id(config, folder)
             if cluster_id:  # before the folder, which holds the id that a retry would need
-                drop_archive(config.storage.dsn, cluster_id)
+                drop_archive(external_dsn(config), cluster_id)
         stack.enter_context(acting_as(owner))
         terminate_orphans((folder / "storage").glob("pg*"), own_account())
         try:

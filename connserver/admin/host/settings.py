@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from connserver.admin.client import Admin
 from connserver.admin.following import call_across_restart
+from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.readiness import (
     NO_ANSWER,
     POLL_INTERVAL_S,
@@ -164,6 +165,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     new_files = secret_files(change.config).difference(*map(secret_files, running.values()))
     require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
+    protect_last_copies(admin, [[node] for node in change.nodes])
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
         for node in running if file_text else ():

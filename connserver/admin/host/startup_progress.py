@@ -11,6 +11,7 @@ from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.errors import DatabaseUnreachable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.runtime.process import LOADING
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
@@ -111,6 +112,7 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
         ready=all(
             (record.state == "ready" or record.state == "failed") or record.node in cut_off
             for record in records
+            if record.reason_code != DatabaseUnreachable.code  # if the workers need it, they are not ready
         ),
         alone=bool(gossips) and all(record.state == "failed" for record in gossips),
         unserved=_unserved(records),

@@ -25,6 +25,7 @@ from connserver.config.active_settings import stored_settings
 from connserver.config.differences import listed
 from connserver.config.shared import nodes_in, shared_text
 from connserver.errors import ClusterError, StorageError
+from connserver.storage.replacement import external_dsn
 
 if TYPE_CHECKING:
     from gossip.placement.placement import Placement
@@ -99,7 +100,7 @@ def unfinished_upgrade(config: ClusterConfig) -> str:
 
 def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     """Check that the database belongs to this cluster. Pass `dsn` if an embedded PostgreSQL is running."""
-    dsn = dsn or config.storage.dsn
+    dsn = dsn or external_dsn(config)
     if not dsn:
         return Finding()
     from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors

@@ -23,6 +23,7 @@ from connserver.admin.following import call_across_restart
 from connserver.admin.host.database import postgres_programs
 from connserver.admin.host.detached import start_detached
 from connserver.admin.host.down import stop_supervisor
+from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.rolling import RollingRestart, try_status
 from connserver.admin.host.service import install, system_unit, user_unit
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
@@ -189,6 +190,7 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
         # before the single restart.
         for node in reversed(plan.nodes):
             restart = partial(rolling.restart_node, node, restart, release())
+    protect_last_copies(admin, [plan.nodes], task.say)
     try:
         restart()
         for node in plan.nodes:

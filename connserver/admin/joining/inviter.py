@@ -26,6 +26,7 @@ from connserver.admin.joining.messages import (
     Welcome,
 )
 from connserver.admin.nodes.changes import Callbacks, NodePlan, admit_node, propose_node
+from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.admin_api.topology import GetActiveSettings
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import Locations
@@ -33,6 +34,7 @@ from connserver.config.node_tables import names_of, with_node
 from connserver.errors import ClusterError, ConnServerError
 from connserver.protocol.records import pack_record
 from connserver.runtime.file_transfer import Chunk, read_chunk
+from connserver.storage.replacement import stored_replacement
 
 _REQUESTS: Final = msgspec.msgpack.Decoder[JoinRequest](JoinRequest)
 
@@ -101,11 +103,19 @@ class Inviter:
         with self._admin() as admin:
             node = propose_node(admin, request.name, request.address, request.level, self._load_config)
             text = self._active_text(admin)
+            is_database_down = admin.call(GetStatus()).storage.state == "down"
         config = self._load_config(text)
         machine.bundle = bundle = Bundle(config)
         text = text if node.name in names_of(text) else with_node(text, node)
         return Welcome(
-            node.name, text, bundle.entries, bundle.cluster_secret, bundle.secret_paths, bundle.notes
+            node.name,
+            text,
+            bundle.entries,
+            bundle.cluster_secret,
+            bundle.secret_paths,
+            bundle.notes,
+            stored_replacement(config).dsn,
+            is_database_down,
         )
 
     def _progress(self, request: Admit, invitation: Invitation, machine: _Machine) -> Admission:

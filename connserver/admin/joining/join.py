@@ -43,6 +43,7 @@ from connserver.admin.output_files import save, write_errors
 from connserver.admin.plugins.check import plugin_problem
 from connserver.admin.polling import attempts
 from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.last_copy import REPAIR_ARCHIVE
 from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, find_secret_file, load_cluster
 from connserver.config.editing import with_values
 from connserver.config.load import host_state_dir
@@ -140,7 +141,7 @@ def join_cluster(
         config = load_cluster(file, flags=replace(flags, node=welcome.name), text=welcome.toml)
         hand_over_secrets(config, Locations(config).owner, progress.say)
         progress.show("Checking that this machine can run the game")
-        _check_machine(config)
+        _check_machine(config, welcome, progress.say)
         for warning in requirements_of(config).warnings():
             progress.say(f"Warning: {warning}")
         progress.show("")
@@ -224,7 +225,7 @@ def _set_local(file: Path, section: str, values: dict[str, str], *, keep: bool =
     save(local, with_values(text, section, new).encode())
 
 
-def _check_machine(config: ClusterConfig) -> None:
+def _check_machine(config: ClusterConfig, welcome: Welcome, say: Callable[[str], None]) -> None:
     """Refuse to join if the node could not start here."""
     folder = config.local.state_dir / config.cluster.name
     if stored := next(folder.glob("*/incarnation"), None):
@@ -238,11 +239,13 @@ def _check_machine(config: ClusterConfig) -> None:
     owner = Locations(config).owner
     require_access(secret_files(config), owner)
     try:
-        require_database(config.storage.dsn, "join", owner)
+        require_database(welcome.dsn or config.storage.dsn, "join", owner)
     except StorageError as error:
-        raise ClusterError(
-            f"{error}. Every machine must reach the database; correct that, and run this command again"
-        ) from None
+        if not welcome.is_database_down:
+            raise ClusterError(
+                f"{error}. Every machine must reach the database; correct that, and run this command again"
+            ) from None
+        say(f"Warning: the cluster's database is down, so this machine joins without it. {REPAIR_ARCHIVE}.")
     if config.plugins and (problem := plugin_problem(config)):
         raise ClusterError(
             f"this machine cannot load the game's plugins: {problem}\nThe cluster is unchanged. Correct "

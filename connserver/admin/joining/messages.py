@@ -36,7 +36,7 @@ class Welcome(Struct, frozen=True, tag=True):
     """The proposed node name, a cluster.toml that lists it, and the files that the machine needs.
 
     `cluster_secret` is the path of that file among `files`, if there is one. `secret_paths` belong under
-    `[secrets]` in local.toml.
+    `[secrets]` in local.toml. `dsn` is that of a database which has replaced the configured one.
     """
 
     name: str
@@ -45,6 +45,8 @@ class Welcome(Struct, frozen=True, tag=True):
     cluster_secret: str
     secret_paths: dict[str, str]
     notes: list[str]
+    dsn: str = ""
+    is_database_down: bool = False
 
 
 class GetChunk(Struct, frozen=True, tag=True):

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from connserver.cluster.last_copy import describe_risk
 from connserver.cluster.states import ABLE, FORMING, ReplicaStateName
 from connserver.errors import ClusterError
 
@@ -29,7 +30,7 @@ FIRST_ERA = 1
 @dataclass(frozen=True, slots=True)
 class LogState:
     """The state of one node's replica of a group. `log_view` is negative if it has no log, and
-    `needs_recovery` means that it cannot continue by itself.
+    `needs_recovery` means that it cannot continue by itself. `is_loaded`: its worker has the group in memory.
     """
 
     node: str
@@ -41,6 +42,8 @@ class LogState:
     commit: int
     base: int
     needs_recovery: bool = False
+    has_checkpoint: bool = False
+    is_loaded: bool = False
 
     @property
     def has_log(self) -> bool:
@@ -199,7 +202,7 @@ def _unreachable(replicas: Sequence[str], states: Sequence[LogState]) -> list[st
 
 
 def _best_log(states: Sequence[LogState]) -> LogState:
-    return max(states, key=lambda state: (state.has_log, state.rank))
+    return max(states, key=lambda state: (state.has_log, state.rank, state.has_checkpoint))
 
 
 def _refuse_healthy(
@@ -260,7 +263,16 @@ def _from_log(
             f"the archive of group {group} (op {archive.op}, era {archive.era}) does not match the log of "
             f"{state.node} (op {state.head}, era {state.era}); continue from the archive with --archive"
         )
-    if not archive.error and archive.op < state.base:
+    lacks_start = archive.op < state.base and not state.has_checkpoint
+    # In a new era, all workers drop their state, and only the checkpoint beside the chosen log stays valid.
+    if lacks_start and (saved := [other.node for other in states if other.has_checkpoint and other.has_log]):
+        raise ClusterError(
+            f"the archive cannot restore group {group}, and {state.node} has no checkpoint of it; bring "
+            f"PostgreSQL back, or run `cs-cluster recover {group} --from {saved[0]}`"
+        )
+    if lacks_start and any(other.is_loaded for other in states):
+        raise ClusterError(f"{describe_risk(group)}; bring PostgreSQL back, or wait for a checkpoint")
+    if lacks_start and not archive.error:
         raise ClusterError(
             f"the log of {state.node} begins after op {state.base} of group {group}, but the archive ends at "
             f"op {archive.op}; restore a newer backup of PostgreSQL first"

@@ -24,7 +24,7 @@ from connserver.cluster.admin_api.recovery import (
     Pending,
     ReplicaLog,
 )
-from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.admin_api.status import GetStatus, GroupStatus
 from connserver.errors import ClusterError
 
 ARCHIVE_TIMEOUT_S: Final = 8.0
@@ -93,10 +93,12 @@ class Survey:
             if not groups and served and not is_foreign:
                 continue
             reachable = [name for name in replicas if name in live]
-            states, archive = self._inspect(group, reachable)
+            states, archive = self._inspect(status.groups[group], reachable)
             if not states and len(reachable) == len(replicas):
                 # Every log since the last move is lost, and the move's target nodes wait for it in vain.
-                others, archive = self._inspect(group, [name for name in live if name not in replicas])
+                others, archive = self._inspect(
+                    status.groups[group], [name for name in live if name not in replicas]
+                )
                 states = [state for state in others if state.needs_recovery]
                 replicas = [state.node for state in states] or replicas
             try:
@@ -111,12 +113,12 @@ class Survey:
                 self._warn(f"group {group} is not changed: {error}")
         return sources
 
-    def _inspect(self, group: int, nodes: Sequence[str]) -> tuple[list[LogState], Archive]:
+    def _inspect(self, group: GroupStatus, nodes: Sequence[str]) -> tuple[list[LogState], Archive]:
         """Return the state of a group on those of `nodes` that answer, and in the archive."""
         states, archive = [], Archive(error="no node has answered")
         for node in nodes:
             try:
-                log = self._admin.call(InspectReplica(group=group, node=node))
+                log = self._admin.call(InspectReplica(group=group.id, node=node))
             except ClusterError as error:
                 self._warn(f"{node} is ignored: {error}")
                 continue
@@ -131,10 +133,12 @@ class Survey:
                     log.commit,
                     log.base,
                     asks_for_recovery(log.needs_recovery, log.problem),
+                    has_checkpoint=node in group.checkpoints,
+                    is_loaded=node in group.loaded,
                 )
             )
             if archive.error:
-                archive = self._archive_state(group, node, log)
+                archive = self._archive_state(group.id, node, log)
         return states, archive
 
     def _archive_state(self, group: int, node: str, log: ReplicaLog) -> Archive:

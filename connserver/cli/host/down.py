@@ -10,13 +10,16 @@ from connserver.cli.output import echo, json_option, print_json
 
 @click.command("down")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
+@click.option(
+    "--allow-harm", is_flag=True, help="Stop even if that ends the last complete copy of the game data."
+)
 @json_option
 @click.pass_context
-def down_command(context: click.Context, file: str | None, as_json: bool) -> None:
+def down_command(context: click.Context, file: str | None, allow_harm: bool, as_json: bool) -> None:
     """Shut down this host's processes gracefully: gateways, workers, gossip processes, then PostgreSQL.
 
     Other hosts in the cluster keep running. The command also succeeds if nothing is running. It warns if the
-    latest changes did not reach PostgreSQL.
+    latest changes did not reach PostgreSQL, and refuses if the game data exists only in memory.
 
     \b
     Examples:
@@ -31,7 +34,7 @@ def down_command(context: click.Context, file: str | None, as_json: bool) -> Non
 
     config = load(context, file)
     with Admin(config, Locations(config), lazy=True) as cluster:
-        result = stop_host(cluster)
+        result = stop_host(cluster, allow_harm, say=lambda line: echo(line, err=True))
     if as_json:
         print_json(replace(result, archive_errors=()))
         return
@@ -45,7 +48,7 @@ def down_command(context: click.Context, file: str | None, as_json: bool) -> Non
         echo(
             "Warning: PostgreSQL lacks the latest changes of groups "
             f"{', '.join(map(str, result.not_archived))}{f' ({why})' if why else ''}. They are in the nodes' "
-            "write-ahead logs, and will be archived after the next start. Do not move the game data or "
-            "delete state directories until then.",
+            "write-ahead logs, and will be archived after the next start with a working database. Do not "
+            "move the game data or delete state directories until then.",
             err=True,
         )

@@ -9,6 +9,7 @@ from connserver.admin.host.service import ACCOUNT, install, remove, unit
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.output import echo
+from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError
 
 
@@ -63,6 +64,7 @@ def install_command(
         echo(unit(config, None if for_user else account), nl=False)
     else:
         confirm_start(config, yes=yes)
+        _protect_game_data(config)
         install(config, None if for_user else account, echo)
 
 
@@ -78,4 +80,16 @@ def remove_command(context: click.Context, for_user: bool) -> None:
     Example:
       sudo cs-cluster service remove
     """
-    remove(load(context), echo, for_user=for_user)
+    config = load(context)
+    _protect_game_data(config)
+    remove(config, echo, for_user=for_user)
+
+
+def _protect_game_data(config: ClusterConfig) -> None:
+    from connserver.admin.client import Admin
+    from connserver.admin.host.database import is_running
+    from connserver.admin.host.last_copy import protect_last_copies
+
+    if is_running(config):
+        with Admin(config, Locations(config), lazy=True) as admin:
+            protect_last_copies(admin, say=echo)

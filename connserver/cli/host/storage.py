@@ -36,17 +36,26 @@ def storage_command() -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_context
 def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bool) -> None:
-    """Move the archive from the embedded PostgreSQL to the empty database DSN, while players play.
+    """Move the archive to the empty database DSN, while players play.
 
-    The objects and the history are copied, cluster.toml is updated, and the nodes restart one at a time. The
-    move continues if you interrupt the command.
+    From the embedded PostgreSQL, the objects and the history are copied, cluster.toml is updated, and the
+    nodes restart one at a time. If the current database is lost, the workers refill the new one. The move
+    continues if you interrupt the command.
 
     \b
     Examples:
       cs-cluster storage move "host=10.77.0.10 user=connserver dbname=game"
       cs-cluster storage move --dsn-file database.secret
     """
-    from connserver.admin.host.archive_move import check_move, follow_running_move, has_moved_to, move_archive
+    from connserver.admin.host.archive_move import (
+        check_move,
+        follow_running_move,
+        has_moved_to,
+        is_embedded,
+        is_lost,
+        move_archive,
+    )
+    from connserver.admin.host.archive_refill import finish_replacement, replace_archive
 
     if bool(dsn) == bool(dsn_file):
         raise click.UsageError("give either DSN or --dsn-file")
@@ -59,12 +68,27 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
     with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress() as progress:
         if follow_running_move(cluster, progress):
             return
-        if has_moved_to(cluster, dsn):
+        refills = is_lost(cluster)
+        if not refills and has_moved_to(cluster, dsn):
             echo("The archive is already in that database.")
+            finish_replacement(cluster, dsn, progress)
             return
-        echo(f"This copies the archive to {check_move(cluster, dsn)}, and then restarts the nodes.")
+        target = check_move(cluster, dsn, refills=refills)
+        if refills:
+            echo(
+                f"The current database cannot be used, so the workers write all game data to {target}. The "
+                "change history stays behind, so earlier changes can no longer be undone."
+            )
+        else:
+            echo(f"This copies the archive to {target}, and then restarts the nodes.")
         confirm("Players stay logged in. Move it now?", yes=yes)
-        move_archive(cluster, dsn=dsn, dsn_file=dsn_file, progress=progress)
+        if is_embedded(cluster):
+            move_archive(cluster, dsn=dsn, dsn_file=dsn_file, progress=progress, refills=refills)
+            return
+        replace_archive(cluster, dsn=dsn)
+        echo("All nodes now switch to that database. The refill continues if you interrupt this command.")
+        finish_replacement(cluster, dsn, progress)
+        echo("The archive has moved, and is complete. Make a backup now: `cs-cluster backup FILE`.")
 
 
 def _read_dsn(file: Path) -> str:

@@ -165,6 +165,12 @@ class GroupStatus(GroupSummary, kw_only=True):
     """What its move to other nodes is waiting for; "" if it is not moving."""
     since: tuple[int, int] | None = fallback(None)
     """The era and number of the replica configuration that placed it on `replicas`."""
+    is_trimmed: bool = fallback(True)
+    """Whether its log no longer begins with the first entry."""
+    loaded: list[str] = fallback([])
+    """The nodes whose workers have its state in memory."""
+    checkpoints: list[str] = fallback([])
+    """The nodes that have a checkpoint of it."""
 
 
 class StorageSummary(AdminRecord):

@@ -14,6 +14,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.messages.routes import Text
 from connserver.cluster.states import RestartPhaseName
 from connserver.protocol.records import Number
 
@@ -127,6 +128,13 @@ class ReportSettingsFile(Request[Empty]):
 
     command = Command("settings.file", RunsOn.GOSSIP, mutates=True)
     text: str
+
+
+class ReplaceArchive(Request[Empty]):
+    """Make all nodes use the database `dsn` in place of a lost one."""
+
+    command = Command("storage.replace", RunsOn.GOSSIP, mutates=True)
+    dsn: Text
 
 
 # --- upgrades ---

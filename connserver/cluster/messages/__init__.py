@@ -36,6 +36,7 @@ from connserver.cluster.messages.log import (
 )
 from connserver.cluster.messages.nodes import (
     AlertRecord,
+    ArchiveReplacement,
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -113,6 +114,7 @@ __all__ = [
     "AdminReply",
     "AdminRequest",
     "AlertRecord",
+    "ArchiveReplacement",
     "Archived",
     "Attach",
     "BarrierPassed",

@@ -158,6 +158,8 @@ class WorkerRecord(Row):
     * `waits`: its oldest stalled transactions.
     * `backlogs`: "jobs" and "timers", if they run late because too many are waiting.
     * `rejected`: the methods that it rejects for many players since its plugins changed.
+    * `is_refilling`: the archive has lost ops that it had confirmed, and lacks them still.
+    * `has_checkpoint`: see `connserver.storage.checkpoints`.
     """
 
     group: Number
@@ -184,6 +186,8 @@ class WorkerRecord(Row):
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[Text] = field(default_factory=list)
     rejected: Rows[Text] = field(default_factory=list)
+    is_refilling: bool = False
+    has_checkpoint: bool = False
 
 
 class AlertRecord(Row):
@@ -216,6 +220,16 @@ class SettingsUse(Row):
     waits: Text = ""
 
 
+class ArchiveReplacement(Row):
+    """The database that replaces a lost one; see `connserver.storage.replacement`. `dsn` is a secret."""
+
+    generation: Number = 0
+    dsn: Text = ""
+
+    def __repr__(self) -> str:
+        return f"ArchiveReplacement({self.generation})"
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -228,6 +242,7 @@ class NodeRecord(Row):
     * `planned`: the first partition of each group, including the group that the next split creates.
     * `task`: the operation that runs on its host.
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
+    * `archive`: the newest replacement of the database that it knows.
     """
 
     node: str
@@ -250,6 +265,7 @@ class NodeRecord(Row):
     planned: Rows[Number] = field(default_factory=list)
     task: OperationRecord | None = None
     failed_steps: Rows[OperationRecord] = field(default_factory=list)
+    archive: ArchiveReplacement | None = None
 
 
 class GetRecords(Row, tag=61):

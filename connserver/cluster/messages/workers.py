@@ -55,6 +55,7 @@ class Role(Row, tag=31):
     * `cluster_id`: "" while the node has no placement.
     * `level`: the active feature level, which limits what the worker may write.
     * `clock`: the cluster's clock, if there is a grant.
+    * `needs_checkpoint`: the archive cannot restore the group.
 
     A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
     a new process if it has executed beyond that op.
@@ -72,6 +73,7 @@ class Role(Row, tag=31):
     cluster_id: str = ""
     level: int = 1
     clock: ClockReading | None = None
+    needs_checkpoint: bool = False
 
 
 class WorkerReport(Row, tag=32):
@@ -103,6 +105,8 @@ class WorkerReport(Row, tag=32):
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[str] = field(default_factory=list)
     rejected: Rows[str] = field(default_factory=list)
+    is_refilling: bool = False
+    has_checkpoint: bool = False
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -41,6 +41,7 @@ from gossip.effects import (
     Reconnect,
     SendLocal,
     SendPeer,
+    StoreArchive,
     StoreIncarnation,
     StoreLevel,
     StorePlacement,
@@ -121,6 +122,7 @@ class Mesh:
                 incarnation=host.disk.incarnation,
                 boot=self._boots,
                 level=host.disk.level,
+                archive=host.disk.archive,
                 placement=host.disk.placement,
                 placement_damaged=host.disk.damaged,
                 wall_ms=partial(self._wall_ms, host),
@@ -421,6 +423,8 @@ class Mesh:
                 case Reconnect(peer, settings):
                     host.reconnects.append(peer)
                     host.connected_with[peer] = settings
+                case StoreArchive(replacement):
+                    host.disk.archive = replacement
                 case StoreLevel(level):
                     assert level > host.disk.level
                     host.disk.level = level

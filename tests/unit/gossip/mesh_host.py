@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from connserver.cluster.activity_page import Source, WorkerCrash
-from connserver.cluster.messages import ProcessRecord, Routes
+from connserver.cluster.messages import ArchiveReplacement, ProcessRecord, Routes
 from connserver.config.active_settings import NodeSettings
 from gossip.consensus.records import Record
 from gossip.consensus.replica import ReplicaStatus
@@ -32,6 +32,7 @@ class Disk:
     placement: Placement | None = None
     damaged: bool = False
     settings: NodeSettings = field(default_factory=NodeSettings)
+    archive: ArchiveReplacement = field(default_factory=ArchiveReplacement)
     crashes: list[WorkerCrash] = field(default_factory=list)
     """Crashes of workers that were noted."""
     records: list[Record] = field(default_factory=list)

@@ -1,0 +1,33 @@
+"""The rule that protects the last complete copy of a group. Commands and rolling restarts share it.
+
+A trimmed log restores its group only together with the archive or with a checkpoint
+(`connserver.storage.checkpoints`). Without either, the only complete copies are in the workers' memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from connserver.cluster.admin_api.status import GroupStatus
+
+REPAIR_ARCHIVE: Final = (
+    "Bring PostgreSQL back or, if it is lost, create an empty database and run `cs-cluster storage move DSN`"
+)
+
+
+def depends_on_archive(group: GroupStatus, stopping: Collection[str]) -> bool:
+    """Whether only the archive could restore a group after these nodes have stopped.
+
+    One surviving worker is not enough: a primary that loses its majority may have to exit.
+    """
+    if not group.is_trimmed or group.checkpoints or {*stopping}.isdisjoint(group.replicas):
+        return False
+    ready = {member.node for member in group.members if member.ready}
+    is_loaded = bool(group.loaded or ready)  # 0.6.0 reports only `ready`
+    return is_loaded and 2 * len(ready.difference(stopping)) <= len(group.replicas)
+
+
+def describe_risk(group: int) -> str:
+    """Say why the workers of a group must keep running."""
+    return f"the archive cannot restore group {group}, whose only complete copy is in its workers' memory"

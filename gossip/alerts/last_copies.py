@@ -1,0 +1,57 @@
+"""Finds the groups that the archive cannot restore; see `connserver.cluster.last_copy`. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from connserver.cluster.admin_api.status import GroupStatus
+from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk
+from connserver.cluster.messages import RouteEntry
+from connserver.cluster.states import LIVING, ArchiveStateName
+from gossip.admin.status import group_status
+from gossip.alerts.registry import Alert
+from gossip.membership.cluster_state import ClusterState
+
+UNUSABLE: Final = frozenset[ArchiveStateName]({"down", "foreign"})
+
+
+def unarchived_groups(cluster: ClusterState) -> frozenset[int]:
+    """The groups whose archive is unreachable, belongs to another cluster, or has lost what it had."""
+    living = [name for name, state in cluster.states.items() if state in LIVING]
+    records = [record for name in living if (record := cluster.current(name))]
+    # The supervisors' checks also cover groups without a primary.
+    states = {record.storage.get("state") for record in records}
+    if "down" in states and "ok" not in states:
+        return frozenset(cluster.groups)
+    primaries = (row for record in records for row in record.workers if row.state == "serving")
+    return frozenset(row.group for row in primaries if row.storage in UNUSABLE or row.is_refilling)
+
+
+def _unrestorable(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[GroupStatus]:
+    unarchived = unarchived_groups(cluster)
+    groups = (group_status(cluster, route) for route in routes if route.group in unarchived)
+    return [group for group in groups if group.is_trimmed and group.loaded]
+
+
+def restart_risk(cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
+    """Why a restart of this node could end the last complete copy of a group, or ""."""
+    groups = (group for group in _unrestorable(cluster, routes) if depends_on_archive(group, [cluster.node]))
+    return next((describe_risk(group.id) for group in groups), "")
+
+
+def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:
+    """One alert for all groups that the archive cannot restore."""
+    if not (groups := _unrestorable(cluster, routes)):
+        return
+    avoid = "The only complete copies are on the nodes' disks: do not delete a state directory or a machine"
+    if not all(group.checkpoints for group in groups):
+        avoid = (
+            "The only complete copies are in memory until the nodes have written checkpoints, which needs "
+            "disk space: do not stop, restart or reboot any node"
+        )
+    primaries = [cluster.worker(group.primary, group.id) for group in groups]
+    is_refilling = all(row and row.is_refilling and row.storage not in UNUSABLE for row in primaries)
+    remedy = "Wait until the workers have refilled the database" if is_refilling else REPAIR_ARCHIVE
+    text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup`."
+    yield Alert("archive-incomplete", "storage", text)

@@ -1,0 +1,107 @@
+"""Checkpoints keep a group on disk while the archive cannot restore it."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from connserver.cluster.messages import Image, Role
+from connserver.storage import checkpoints
+from connserver.storage.checkpoints import DAMAGE, Checkpoint, carry_into_era, stored_checkpoints
+from partition import state_loading
+from partition.checkpointer import DELAY_S, RETRY_S, Checkpointer
+from tests.unit.partition.test_state_loading import Sources, down, state
+
+IMAGES = [Image(1 << 20 | number, "player", 1, b"\x81\xa4gold" + bytes([number])) for number in range(50)]
+
+
+class Worker:
+    def __init__(self, folder, applied=50):
+        self.folder, self.applied, self.now = folder, applied, 0.0
+        self.checkpointer = Checkpointer(folder, 0, run=lambda work: work())
+
+    def run(self, seconds, *, needed=True, archived=40, era=1, is_loaded=True):
+        role = Role(0, 0, "backup", era, 0, True, 50, archived, 1, needs_checkpoint=needed)
+        for _ in range(round(seconds)):
+            self.now += 1
+            snapshot = (lambda then: then(self.applied, IMAGES)) if is_loaded else None
+            self.checkpointer.update(role, snapshot, self.now)
+        return sorted(path.name for path in self.folder.glob("checkpoints/*"))
+
+
+def test_one_checkpoint_lasts_until_the_archive_has_a_later_op(tmp_path):
+    worker = Worker(tmp_path)
+    assert worker.run(DELAY_S - 1) == worker.run(5, needed=False) == []
+    assert worker.run(DELAY_S + 2) == ["0-1-50"] and worker.checkpointer.is_saved
+    worker.applied = 90
+    assert worker.run(100) == ["0-1-50"]
+    # After a restart with an empty database, no process reports a problem at first.
+    assert Worker(tmp_path).run(100, needed=False) == ["0-1-50"]
+    assert worker.run(1, needed=False, archived=51) == [] and not worker.checkpointer.is_saved
+
+
+def test_a_state_that_the_log_does_not_continue_is_no_copy(tmp_path):
+    worker = Worker(tmp_path, applied=39)
+    assert worker.run(100) == []
+    worker.applied = 50
+    assert worker.run(RETRY_S + 1) == ["0-1-50"]
+    worker.applied = 70
+    worker.run(1, archived=60)
+    assert not worker.checkpointer.is_saved
+    assert worker.run(DELAY_S + 1, archived=60) == ["0-1-70"]
+
+
+def test_a_checkpoint_leaves_room_for_the_log_and_is_retried(tmp_path, monkeypatch):
+    worker = Worker(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(checkpoints.shutil, "disk_usage", lambda path: SimpleNamespace(free=50 << 20))
+        assert worker.run(100) == [] and not worker.checkpointer.is_saved
+    assert worker.run(RETRY_S + 1) == ["0-1-50"]
+
+
+def test_only_an_era_that_continues_the_log_keeps_the_checkpoint(tmp_path):
+    worker = Worker(tmp_path)
+    worker.run(10)
+    carry_into_era(tmp_path, 0, 1, 2, head=49)
+    assert worker.run(5, era=2, is_loaded=False) == ["0-1-50"] and not worker.checkpointer.is_saved
+    carry_into_era(tmp_path, 0, 1, 2, head=50)
+    assert worker.run(5, era=1, needed=False) == worker.run(5, era=2, needed=False) == ["0-2-50"]
+
+
+def test_every_truncation_is_noticed(tmp_path):
+    checkpoint = Checkpoint(tmp_path, 0, 1, 50)
+    checkpoint.write([IMAGES[:20], IMAGES[20:]])
+    assert [*checkpoint.read()] == [IMAGES[:20], IMAGES[20:]]
+    content = checkpoint.path.read_bytes()
+    for size in range(len(content)):
+        checkpoint.path.write_bytes(content[:size])
+        with pytest.raises(DAMAGE):
+            [*checkpoint.read()]
+
+
+def load(folder, archive, needed):
+    async def run():
+        sources = Sources(archive, [None] * 9, needed)
+        sources._checkpoints = lambda: stored_checkpoints(folder, 0)
+        return await sources.load()
+
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("archive", [down, lambda: state(0)], ids=["down", "empty"])
+def test_a_worker_loads_its_checkpoint_without_an_archive_and_a_primary(tmp_path, archive):
+    Checkpoint(tmp_path, 0, 1, 50).write([IMAGES])
+    loaded = load(tmp_path, [archive], (1, 40))
+    assert (loaded.op, loaded.archived) == (50, 0)
+    assert sorted(loaded.store.snapshot(), key=lambda image: image.oid) == IMAGES
+
+
+def test_a_damaged_checkpoint_is_set_aside(tmp_path, monkeypatch):
+    monkeypatch.setattr(state_loading, "RETRY_S", 0.0)
+    checkpoint = Checkpoint(tmp_path, 0, 1, 50)
+    checkpoint.write([IMAGES])
+    checkpoint.path.write_bytes(checkpoint.path.read_bytes()[:-3])
+    assert load(tmp_path, [down, lambda: state(45)], (1, 40)).op == 45
+    assert not stored_checkpoints(tmp_path) and checkpoint.path.with_suffix(".damaged").exists()
