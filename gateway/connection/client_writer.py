@@ -154,7 +154,12 @@ class ClientWriter:
         value on to the next client's writer.
         """
         encoding = self._shared_frames
-        if self.compact is not None and update.compact and not self.is_blocked:
+        if (
+            self.compact is not None
+            and update.compact
+            and not self.is_blocked
+            and not self.compact.claim_full_time(update.room, self._gateway.loop.time())
+        ):
             if encoding is not None:
                 self._write_now(frame(_MSGPACK, self.compact.payload(update, ack)))
                 return plain
@@ -293,7 +298,7 @@ class ClientWriter:
         self._last_number = 0 if options.numbers else -1
         has_json_frames = self._machine.encoding is _JSON and self._framer.has_frames
         is_compact = options.short if is_packed else options.compact and has_json_frames
-        self.compact = CompactTables() if is_compact else None
+        self.compact = CompactTables(self.sent_at) if is_compact else None
         if options.unread_bytes > 0 and self._framer.has_frames and self.window is None:
             self.window = Window(options.unread_bytes, is_text=not is_packed)
             self.is_direct = False

@@ -20,15 +20,20 @@ MAX_ROOMS: Final = 64
 MAX_OVERHEAD_BYTES: Final = 32
 """What a frame can have in addition to the worker's `compact` and `names`, and the name of the room."""
 
+FULL_TIME_INTERVAL_S: Final = 86_400.0
+"""A client completes the 32 bits of `time` from the room's last update, which fails after 24 quiet days. Once
+in this interval, a room's update is therefore sent in its plain form."""
+
 _read_names = record_reader(dict[int, str])
 
 
 class _Table:
     """The names that a client has for one room. `last`: the packed names of the last update."""
 
-    __slots__ = ("last", "names", "number")
+    __slots__ = ("full_time_due", "last", "names", "number")
 
     def __init__(self, number: int) -> None:
+        self.full_time_due = 0.0
         self.number = number
         self.names: dict[int, str] = {}
         self.last = b""
@@ -37,10 +42,20 @@ class _Table:
 class CompactTables:
     """The names that one client has, by room."""
 
-    __slots__ = ("_tables",)
+    __slots__ = ("_full_time_due", "_tables")
 
-    def __init__(self) -> None:
+    def __init__(self, now: float) -> None:
         self._tables: dict[str, _Table] = {}
+        self._full_time_due = now + FULL_TIME_INTERVAL_S
+
+    def claim_full_time(self, room: str, now: float) -> bool:
+        """Return whether this update of a room must be plain, and if so, count it as sent."""
+        if now < self._full_time_due:
+            return False
+        table = self._tables.get(room) or self._add(room)
+        if is_due := now >= table.full_time_due:
+            table.full_time_due = now + FULL_TIME_INTERVAL_S
+        return is_due
 
     def payload(self, update: StateUpdate, ack: int) -> bytes:
         """The message for this client, which must receive it. `ack`: 0 for none."""

@@ -330,3 +330,18 @@ def test_an_update_is_written_at_once_behind_the_held_replies() -> None:
     assert reader.wire.written
     reader.protocol.writer.release()
     assert reader.read() == [reply, message]
+
+
+@pytest.mark.parametrize("earlier_updates", [0, 1])
+def test_a_room_that_was_quiet_for_weeks_sends_its_full_time_once(earlier_updates: int) -> None:
+    gateway = Gateway()
+    reader = Reader(gateway, compact=True)
+    for _ in range(earlier_updates):
+        assert [gateway.update([reader], pawns(1))] == reader.read()
+    for _ in range(2):
+        gateway.loop.now += 25 * 86_400
+        for room in (ROOM, "another"):
+            reader.sizes.clear()
+            for compact_updates in (0, 1):
+                assert [gateway.update([reader], pawns(1), room=room)] == reader.read()
+                assert len(reader.sizes) == compact_updates
