@@ -45,10 +45,12 @@ from partition.features.sessions.logins import LoginMustWait
 from partition.features.sessions.missed_outputs import ALL_OUTPUTS
 from partition.features.sessions.people import People
 from partition.features.sessions.services import SessionServices
+from partition.features.sessions.session import StoredSession
 from partition.features.sessions.waiting_logins import WaitingLogins
 from partition.features.sync.state_sync import StateSync
 from partition.features.transactions.borrowers import Borrowers
 from partition.features.transactions.recall import Recall
+from partition.features.worlds.instances import RECORD_LEVELS
 from partition.features.worlds.services import WorldServices
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.turn import TURN_BYTES, Turn
@@ -118,7 +120,7 @@ class Group:
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
         self.reply_sender, self.rejections, self.loans = core.reply_sender, core.rejections, core.loans
         self.executor, self.retries = core.executor, core.executor.retries
-        self.timer_runs, self.user_hooks = core.timer_runs, core.user_hooks
+        self.timer_runs, self.user_hooks, self.stops = core.timer_runs, core.user_hooks, core.stops
         self.recall = Recall(core)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
@@ -169,7 +171,7 @@ class Group:
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self.background_work = BackgroundWork(core, self.people, background)
-        dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new)
+        dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new, core.stops.seconds_since)
         core.router.handle(Wake, lambda operation: None)
 
         self._registries = (
@@ -193,6 +195,7 @@ class Group:
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
+            self.stops.load(session.logged_in for _, session in self.system_objects.all(StoredSession))
             self._load_registries(on_turn)
             for part in dependents:
                 part.load()
@@ -263,6 +266,7 @@ class Group:
         self._release_outputs()
         if self.turn.has_changes:
             self.room_services.downtime.record_time()
+            self.stops.record_time()
         self.router.new_turn()
         return self.turn.finish()
 
@@ -306,9 +310,9 @@ class Group:
         """Adopt the cluster's feature level."""
         if self.dispatcher.level < FeatureLevel.INPUTS <= level:
             self.sync.shared.inputs_enabled(self.plugins)
-        lists_owners = self.dispatcher.level < FeatureLevel.RETRIES <= level
+        extends_instances = any(self.dispatcher.level < each <= level for each in RECORD_LEVELS)
         self.dispatcher.level = level
-        if lists_owners:
+        if extends_instances:
             with self.event():
                 self.worlds.instances.load()
         self.inputs.refresh()

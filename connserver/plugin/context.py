@@ -339,6 +339,10 @@ class Context(ABC):
         """
         raise NotImplementedError
 
+    def _stopped_s(self, since: float) -> float:
+        """For built-in parts: the seconds after a Unix time in which players could not come."""
+        return 0.0
+
     @abstractmethod
     def timer(self, name: str, on: Target | None = None) -> Timer:
         """Return the named timer of the object `on` (default: `me`), which must be in this partition.

@@ -484,6 +484,9 @@ class RunContext(Context):
             EachObject(kind=FAILED_CALLS, origin=self.me or 0, method=name, arguments=arguments, then=name)
         )
 
+    def _stopped_s(self, since: float) -> float:
+        return self._environment.stopped_s(since)
+
     def timer(self, name: str, on: Target | None = None) -> Timer:
         if not isinstance(name, str) or not is_name(name):
             raise ValueError(

@@ -130,6 +130,7 @@ class Dispatcher:
         self._people: People = Nobody()
         self.zones: Zones | None = None
         self._is_new_timer: Callable[[SetTimer], bool] = lambda timer: True
+        self._stopped_s: Callable[[float], float] = lambda since: 0.0
         self._level: int = KNOWN
         self.use(plugins)
 
@@ -139,15 +140,21 @@ class Dispatcher:
         self.plugins = plugins
         self._incidents.clear_failing()
         self._environment = CallbackEnvironment(
-            plugins, self.random, self._on_log, self._people, self._level, self.zones
+            plugins, self.random, self._on_log, self._people, self._level, self.zones, self._stopped_s
         )
         self.store.bind(plugins.kinds)
         self.schedule.use(plugins.periodic_tasks)
 
-    def serve(self, people: People, zones: Zones, is_new_timer: Callable[[SetTimer], bool]) -> None:
-        """Give callbacks access to the group's sessions, rooms, zones and timers."""
-        self._people, self.zones, self._is_new_timer = people, zones, is_new_timer
-        self._environment = replace(self._environment, people=people, zones=zones)
+    def serve(
+        self,
+        people: People,
+        zones: Zones,
+        is_new_timer: Callable[[SetTimer], bool],
+        stopped_s: Callable[[float], float],
+    ) -> None:
+        """Give callbacks access to the group's sessions, rooms, zones, timers and stops."""
+        self._people, self.zones, self._is_new_timer, self._stopped_s = people, zones, is_new_timer, stopped_s
+        self._environment = replace(self._environment, people=people, zones=zones, stopped_s=stopped_s)
 
     @property
     def level(self) -> int:

@@ -169,3 +169,4 @@ class CallbackEnvironment(Struct, frozen=True):
     people: People
     level: int
     zones: Zones | None = None
+    stopped_s: Callable[[float], float] = lambda since: 0.0

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Final
 
 from connserver.protocol.ids import Groups
 from partition.callbacks.causes import Causes
 from partition.callbacks.dispatch import Dispatcher
 from partition.features.host import Host
 from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.rooms.stored_form import StoredRoom
 from partition.features.sessions.rejections import Rejections
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sessions.user_hooks import UserHooks
+from partition.features.worlds.records import StoredInstance
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
 from partition.kernel.executor import Executor
@@ -20,12 +23,16 @@ from partition.kernel.outbox import Outbox
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.rounds import Rounds
 from partition.kernel.scans import Scans
+from partition.kernel.stops import Stops
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.timer_runs import TimerRuns
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
+from partition.objects.kinds import TIMER
 from partition.objects.store import Store
+
+EXPIRING_KINDS: Final = (TIMER, StoredRoom.KIND, StoredInstance.KIND)
 
 
 class Core:
@@ -56,8 +63,9 @@ class Core:
         objects = self.objects = SystemObjects(store, turn, host.on_progress)
 
         self.scans = Scans(store, turn)
+        self.stops = Stops(objects, self.first_partition, lambda: any(map(store.count, EXPIRING_KINDS)))
         self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
-        self.rooms = RoomRegistry(objects, self.scans)
+        self.rooms = RoomRegistry(objects, self.scans, self.stops)
         self.rounds = Rounds(objects, self.first_partition)
 
         self.outbox = Outbox(objects, self.first_partition, host.unserved_s)

@@ -11,5 +11,6 @@ places:
 `verdicts` decides whether failed work is kept, and `discarded` lists what can no longer run.
 
 `outcomes` adds what a handler has done to the current `turn`. `calls` and `timers` are the stored work that
-all features use, and `call_routing` and `outbox` carry operations between groups.
+all features use, and `call_routing` and `outbox` carry operations between groups. `stops` tells expiries for
+how long the group did not run.
 """

@@ -28,7 +28,7 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
 from connserver.plugin.invisible_fields import InvisibleField
-from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
+from connserver.protocol.ids import Groups, even_groups, local_of, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
 from connserver.telemetry.lines import scrub
 from partition.callbacks.dispatch import Dispatcher, Observer
@@ -37,6 +37,7 @@ from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.group import Group
+from partition.kernel.stops import STOPS_LOCAL
 from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
@@ -437,7 +438,8 @@ class Cluster:
 
     def _commit(self, number: int, turn: Turn) -> None:
         causes = self._causes[number].take()
-        if turn.entry is not None:
+        # An idle group's record of the time is no step, or it would shift those that a game's test counts.
+        if turn.entry is not None and any(local_of(image.oid) != STOPS_LOCAL for image in turn.entry.images):
             step = Step(len(self.steps) + 1, number, causes)
             self.steps.append(step)
             for start in turn.after_commit:

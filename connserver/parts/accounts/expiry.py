@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from connserver import Context, Object, Plugin
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.progress import may_expire
 from connserver.parts.accounts.records import Records
@@ -17,7 +18,7 @@ HTTP_RECORDING_FRACTION: Final = 0.01
 
 
 class GuestExpiry(Part):
-    """Keeps a timer for each offline guest, and checks the exemptions only when it fires."""
+    """Keeps a timer for each offline guest, and checks the exemptions and stops only when it fires."""
 
     def __init__(self, plugin: Plugin, name: str, records: Records, guest_days: float) -> None:
         self._records = records
@@ -68,12 +69,20 @@ class GuestExpiry(Part):
     @part.internal("unused")
     def _expire(self, ctx: Context, me: Object, active_at: float = 0.0, is_final: bool = False) -> None:
         """`is_final` marks a call of an earlier release, which a visit can overtake. Its timer is set."""
-        if is_final or ctx.online(me) or self._is_permanent(ctx, me):
+        if is_final:
             return
+        timer, kept_s = ctx.timer(f"{self.name}.unused"), self._guest_days * DAY_S
+        timer.cancel()  # it may repeat
+        if ctx.online(me) or self._is_permanent(ctx, me):
+            return
+        active_at = active_at or ctx.now - kept_s  # an earlier release did not store it
         record = self._records.find(ctx, me.named)
         active_at = max(active_at, record.http_active_until if record is not None else 0.0)
-        if active_at + self._guest_days * DAY_S > ctx.now:  # for example, `guest_days` was raised
-            self._schedule_expiry(ctx, active_at)
+        due = active_at + kept_s + ctx._stopped_s(active_at)
+        if due > ctx.now:  # after a stop, or `guest_days` was raised
+            # The stop may be a clock that is years ahead. Only a repeating timer returns when it is set back.
+            every_s = max(due - ctx.now, DAY_S) if ctx.level >= FeatureLevel.UPDATES else None
+            timer.set(self._expire, at=due, every_s=every_s, active_at=active_at)
         elif not ctx.roles_of(me) and may_expire(ctx, me):
             ctx.objects.delete(me)
         else:

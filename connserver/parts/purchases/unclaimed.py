@@ -80,4 +80,14 @@ class Unclaimed(part.Part):
 
     @part.internal("expire-unclaimed")
     def _expire(self, ctx: Context, me: List) -> None:
-        ctx.objects.delete(me)
+        """Stops extend the wait of owed goods, but not that of an erased player's unlocks or chargebacks."""
+        remaining_s = 0.0
+        for key, entry in list(me.entries.items()):
+            since = entry.setdefault("waits_since", entry["sale"].get("at") or ctx.now - KEPT_S)
+            due = since + KEPT_S + ctx._stopped_s(since)
+            if entry["state"] in ("waiting", "listed") and due > ctx.now:
+                remaining_s = max(remaining_s, due - ctx.now)
+            else:
+                self.remove(ctx, me, key)
+        if remaining_s:
+            ctx.timer("end").set(self._expire, after_s=remaining_s)

@@ -38,6 +38,7 @@ from partition.features.sync.volatile_values import VolatileValues
 from partition.kernel.event_log import EventLog
 from partition.kernel.scans import Scans
 from partition.kernel.signals import Signal
+from partition.kernel.stops import Stops
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.erased_user import ErasedUser
 
@@ -51,11 +52,12 @@ ERASED_PAGE = 1_024
 class RoomRegistry:
     """All rooms of a group. A returned `Room` stays valid until the room is deleted."""
 
-    def __init__(self, objects: SystemObjects, scans: Scans) -> None:
+    def __init__(self, objects: SystemObjects, scans: Scans, stops: Stops) -> None:
         self.woken: Signal[[Room]] = Signal()
         """A room has been read from its record, or is no longer set aside."""
         self._objects = objects
         self._scans = scans
+        self._stops = stops
         self._rooms: dict[str, Room] = {}
         self._dormant: dict[str, Room | int] = {}
         """The rooms that are set aside; only the id of one that nothing has asked for since `load`."""
@@ -208,12 +210,12 @@ class RoomRegistry:
         return by_session
 
     def unused(self, kind: str, kept_s: float) -> Room | None:
-        """A room of this kind that has had no members for `kept_s`."""
+        """A room of this kind that has had no members for `kept_s`, not counting stops."""
         name, since = self._longest_empty(kind)
         return self.get(name) if self._objects.turn.now - since >= kept_s else None
 
     def empty_since(self, kind: str) -> float:
-        """Return when the longest-empty room of this kind became empty, or infinity if there is none."""
+        """Return when the longest-empty room of this kind became empty, plus later stops, or infinity."""
         return self._longest_empty(kind)[1]
 
     def _longest_empty(self, kind: str) -> tuple[str, float]:
@@ -222,7 +224,9 @@ class RoomRegistry:
             heappop(stored)
         first_since, first = stored[0] if stored else (inf, "")
         name, since = next(iter(self._empty[kind].items()), ("", inf))
-        return (name, since) if since < first_since else (first, first_since)
+        if first_since <= since:
+            name, since = first, first_since
+        return name, since + self._stops.seconds_since(since)
 
     def _is_still_empty(self, since: float, name: str) -> bool:
         room = self._rooms.get(name) or self._dormant.get(name)

@@ -70,8 +70,17 @@ class Scheduler:
                 expiry,
                 http_answers,
                 self.delayed_writes,
+                core.stops,
             ],
-            slow=(rooms.downtime, waiting_logins, expiry, http_answers, worlds.zones.states, core.scans),
+            slow=(
+                rooms.downtime,
+                waiting_logins,
+                expiry,
+                http_answers,
+                worlds.zones.states,
+                core.scans,
+                core.stops,
+            ),
         )
         self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
         self._saturation = Saturation(core.dispatcher)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import OrderedDict
 from math import inf
+from operator import itemgetter
 from typing import Final
 
 from connserver.cluster.feature_levels import FeatureLevel
@@ -49,6 +50,12 @@ ROUNDING_S: Final = 0.001
 IN_TRANSIT_S: Final = 1.0
 """An avatar that `on_join` has teleported into a new instance arrives within this time."""
 
+RECORDING_S: Final = 60.0
+"""An instance's `used_until` is set this far ahead, to save writes."""
+
+RECORD_LEVELS: Final = (FeatureLevel.RETRIES, FeatureLevel.UPDATES)
+"""The feature levels that add fields to `StoredInstance`."""
+
 _seeded_reference = re.compile("([0-9a-f]{16})#").match
 
 
@@ -61,7 +68,7 @@ class Instances:
         self.expiring: dict[float, OrderedDict[str, float]] = {}
         """By how long they are kept: when each instance that can expire last had a player, oldest first.
 
-        A failover or a reload starts the wait again.
+        The times are Unix times, plus the stops since then.
         """
         self._deletions: OrderedDict[int | str, tuple[float, Caller]] = OrderedDict()
         """When and by whom users, and the zones of their instances, have recently been deleted."""
@@ -73,6 +80,7 @@ class Instances:
         self._outcomes = core.outcomes
         self._router = core.router
         self._scans = core.scans
+        self._stops = core.stops
         self._turn = core.turn
         core.outcomes.handle(ClearInstance, self._request_clearing)
         core.outcomes.handle(ClearInstancesOf, self._request_deletions)
@@ -91,13 +99,17 @@ class Instances:
     def _visit_all(self) -> Scan:
         for partition in self._objects.partitions(StoredInstance):
             for _, stored in self._objects.in_partition(StoredInstance, partition):
-                self._update(stored, stored, is_urgent=False)
+                self._update(stored, stored, is_loading=True)
             yield 1
+        for kept_s, instances in self.expiring.items():
+            self.expiring[kept_s] = OrderedDict(sorted(instances.items(), key=itemgetter(1)))
 
     def _read(self, zone: str) -> StoredInstance | None:
         return self._objects.get(instance_id(zone), StoredInstance)
 
-    def _update(self, former: StoredInstance | None, new: StoredInstance, *, is_urgent: bool = True) -> None:
+    def _update(
+        self, former: StoredInstance | None, new: StoredInstance, *, is_loading: bool = False
+    ) -> None:
         """Store a record if it has changed, and apply what follows from it."""
         zone = new.zone
         if self._dispatcher.level >= FeatureLevel.RETRIES:
@@ -110,8 +122,8 @@ class Instances:
             change = SetOwnership(new.holder, zone, owner=new.owner, former=former.owner if former else 0)
             self._router.send(new.holder, change)
         self._end_wait(zone)
-        self._restart_wait(new)
-        self._zones.terrains.keeper.keep(new, is_urgent=is_urgent)
+        self._start_wait(new, is_loading=is_loading)
+        self._zones.terrains.keeper.keep(new, is_urgent=not is_loading)
 
     # --- entities and players ---
 
@@ -122,16 +134,14 @@ class Instances:
         if (stored := self._read(zone)) is None:
             self._update(None, stored := StoredInstance(zone, self._turn.world_time))
         else:
-            self._restart_wait(stored)
+            self._start_wait(stored)
         if (state := self._kind_of(zone)) is not None and state.id_of(zone) not in self._store:
             self._create_state(stored, state)
 
     def note_players(self, zone: str) -> None:
         """Record that a zone has players now."""
-        for instances in self.expiring.values():
-            if zone in instances:
-                instances[zone] = self._turn.world_time
-                instances.move_to_end(zone)
+        if is_instance(zone) and (stored := self._read(zone)) is not None:
+            self._start_wait(stored)
 
     def was_reset(self, zone: str, parked_at: float) -> bool:
         """Whether an instance has been cleared since an avatar went offline in it."""
@@ -240,13 +250,22 @@ class Instances:
 
     # --- expiry and clearing ---
 
-    def _restart_wait(self, stored: StoredInstance) -> None:
+    def _start_wait(self, stored: StoredInstance, *, is_loading: bool = False) -> None:
+        """Count an instance's time without players from now, or when loading, from its stored time."""
+        now, used_until = self._turn.now, 0.0
         world = self._dispatcher.plugins.worlds.get(world_of(stored.zone))
         kept_s = inf if world is None or stored.owner else world.declared.kept_s(place_of(stored.zone))
         if kept_s < inf:
+            used_at = min(stored.used_until or now, now) if is_loading else now
             instances = self.expiring.setdefault(kept_s, OrderedDict())
-            instances[stored.zone] = self._turn.world_time
+            instances[stored.zone] = used_at + self._stops.seconds_since(used_at)
             instances.move_to_end(stored.zone)
+            # A primary of the previous release would admit players without updating the time.
+            if stored.used_until or self._dispatcher.level >= FeatureLevel.UPDATES:
+                is_current = used_at <= stored.used_until <= now + RECORDING_S
+                used_until = stored.used_until if is_current else now + RECORDING_S
+        if used_until != stored.used_until:
+            self._objects.put(instance_id(stored.zone), replace(stored, used_until=used_until))
 
     def _end_wait(self, zone: str) -> None:
         for kept_s, instances in list(self.expiring.items()):
@@ -256,7 +275,7 @@ class Instances:
 
     def expire_one(self) -> bool:
         """Delete one instance that has had no player for long enough. Returns whether there was one."""
-        now = self._turn.world_time
+        now = self._turn.now
         for kept_s, instances in self.expiring.items():
             for name, occupied_at in instances.items():
                 if now - occupied_at < kept_s:

@@ -73,6 +73,7 @@ class StoredInstance(StoredRecord):
     * `state`, `owner`: the ID of its `Instance` object, and the user that this names.
     * `holder`: the avatar at whose home an `Ownership` lists it.
     * `is_whole`: whether all its generated chunks are stored.
+    * `used_until`: a Unix time after which it has had no player; 0 if that is unknown, or it cannot expire.
     """
 
     KIND: ClassVar[str] = "cs.entity.instance"
@@ -83,6 +84,7 @@ class StoredInstance(StoredRecord):
     owner: int = 0
     holder: int = 0
     is_whole: bool = False
+    used_until: float = 0.0
 
 
 class Ownership(StoredRecord):

@@ -13,6 +13,7 @@ from connserver.protocol.ids import Groups, even_groups, object_id
 from partition.features.rooms.downtime import TIME_LOCAL
 from partition.features.worlds.time_floor import WORLD_TIME_LOCAL
 from partition.kernel.call_routing import CallRouter
+from partition.kernel.stops import STOPS_LOCAL
 from partition.kernel.suspects import SUSPECT, Suspects, count_crashes
 from partition.messages.operations import Operation
 from partition.messages.receivers import receiver_of
@@ -130,7 +131,7 @@ def test_a_split_world_with_different_plugins_gets_a_number_of_groups_that_works
     assert regrouped(images, split, even_groups(4), 5)
 
 
-@pytest.mark.parametrize("local", [TIME_LOCAL, WORLD_TIME_LOCAL])
+@pytest.mark.parametrize("local", [TIME_LOCAL, WORLD_TIME_LOCAL, STOPS_LOCAL])
 @pytest.mark.parametrize("times", [[9.0], [9.0, 5.0], [9.0, 9.0, 5.0, 5.0]])
 def test_groups_keep_the_latest_time_of_their_predecessors(local: int, times: list[float]) -> None:
     def records(times: list[float]) -> list[Image]:

@@ -116,3 +116,14 @@ def test_a_guard_that_fails_once_only_postpones_the_expiry() -> None:
     world.use([plugin])
     world.advance(1)
     assert not exists(world, guest)
+
+
+def test_a_guest_who_pays_after_a_stop_keeps_no_timer(world: TestWorld) -> None:
+    guest = open_as(world, "guest")
+    guest.call("logout")
+    world.restart(92 * DAY_S)
+    world.advance(1)
+    KEPT["paid"](world, guest)
+    world.advance(31 * DAY_S)
+    assert exists(world, guest)
+    assert not any(group.store.count("cs.timer") for group in world._cluster.groups)

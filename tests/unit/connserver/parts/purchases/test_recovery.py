@@ -12,6 +12,7 @@ from connserver.admin.purchases import dismiss_order, list_unclaimed, recover_or
 from connserver.cli.purchases import _read_orders
 from connserver.errors import ClusterError, NotFound, PluginLoadError
 from connserver.parts import Transaction
+from tests.support.idle import skip_time
 from tests.support.operator import operator
 from tests.support.social_game import kinds_containing
 from tests.unit.connserver.parts.purchases.game import POLL_S, Game
@@ -107,6 +108,21 @@ def test_a_store_that_has_sold_nothing_may_lack_its_key(game):
     game.account()
     game.world.advance(10 * POLL_S)
     assert "STORE_KEY" in str(game.world.logged) and not game.world.parked
+
+
+def test_a_stop_extends_the_wait_of_owed_goods_but_not_that_of_an_erased_players_unlock(game):
+    crown, game.failure = buy_on_steam(game, product="crown"), Refused("full")
+    game.steam.pay(order := game.order())
+    game.redeem(order)
+    game.ann.call("game.act", verb="erase")
+    game.world.advance(POLL_S)
+    assert listed(game) == {crown: "unlock", order: "waiting"}
+    game.world.restart(400 * 86_400)
+    for days in (1, 363):
+        skip_time(game.world, days * 86_400)
+        assert listed(game) == {order: "waiting"}
+    skip_time(game.world, 2 * 86_400)
+    assert not listed(game)
 
 
 def test_erasure_loses_neither_owed_goods_nor_a_steam_unlock(game):

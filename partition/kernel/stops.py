@@ -1,0 +1,109 @@
+"""Remembers when a group did not run, because players who could not come must not lose their data.
+
+The group stores the time now and then, and a new primary takes what has passed since for a *stop*. That
+covers a shutdown, an old backup and a clock that is set ahead alike, because a group loads again whenever the
+time is set. An expiry that measures absence stores the Unix time of the last visit, and adds `seconds_since`.
+Nothing is rewritten after a stop, and the stops do not change under one primary.
+
+A stop can seem longer than it was, which only delays an expiry. At least half of each run counts, so no
+sequence of restarts delays it forever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import ClassVar, Final, TypeAlias
+
+from connserver.protocol.ids import object_id
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.objects.kinds import TIME
+
+STOPS_LOCAL: Final = 0x8_0002
+"""The local ID of the record, in the group's first partition."""
+INTERVAL_S: Final = 30.0
+"""How often the time joins a log entry that is written anyway."""
+MAX_IDLE_INTERVAL_S: Final = 6 * 3600.0
+"""An idle primary doubles the interval up to this, because each entry wakes the replicas and PostgreSQL."""
+MIN_STOP_S: Final = 2 * INTERVAL_S
+MAX_STOPS: Final = 64
+
+Stop: TypeAlias = tuple[float, float]
+"""Its start and its end."""
+
+
+class StoredStops(StoredRecord):
+    """The last time at which the group is known to have run, and its stops before that, oldest first."""
+
+    KIND: ClassVar[str] = TIME
+
+    at: float
+    stops: tuple[Stop, ...] = ()
+
+
+class Stops:
+    """The stops of a group. It writes nothing unless `can_expire()` says that it has data that can expire."""
+
+    def __init__(self, objects: SystemObjects, first_partition: int, can_expire: Callable[[], bool]) -> None:
+        self._objects = objects
+        self._turn = objects.turn
+        self._oid = object_id(first_partition, STOPS_LOCAL)
+        self._can_expire = can_expire
+        self._stops: tuple[Stop, ...] = ()
+        self._loaded_at = self._recorded_at = 0.0
+        self._due = inf
+
+    def load(self, known_times: Iterable[float]) -> None:
+        """Add the stop that ends now.
+
+        Release 0.6.0 stored no record. Its stop began at the latest of `known_times`, at which the group
+        was running. Without one, every expiry starts over.
+        """
+        now = self._loaded_at = self._turn.now
+        stored = self._objects.get(self._oid, StoredStops) or StoredStops(at=max(known_times, default=0.0))
+        # A clock that is set back cancels the stop that it caused by running ahead.
+        stops = [(start, min(end, now)) for start, end in stored.stops if start < now]
+        if now - stored.at > MIN_STOP_S:
+            stops.append((stored.at, now))
+        if len(stops) > MAX_STOPS:
+            _merge_shortest(stops)
+        self._stops = tuple(stops)
+        self._recorded_at = stored.at if stored.at <= now else 0.0
+        self._due = self._recorded_at + INTERVAL_S if self._can_expire() else inf
+
+    def seconds_since(self, time: float) -> float:
+        """Return for how long the group was stopped after a Unix time."""
+        seconds = 0.0
+        for start, end in reversed(self._stops):
+            if end <= time:
+                break
+            seconds += end - max(start, time)
+        return seconds
+
+    def record_time(self) -> None:
+        """Store the current time with this turn, unless that has been done recently."""
+        now = self._turn.now
+        if now < self._recorded_at + INTERVAL_S and self._due < inf:
+            return
+        self._due = inf
+        if self._can_expire():
+            self._objects.put(self._oid, StoredStops(at=now, stops=self._stops))
+            self._recorded_at = now
+            self._due = now + min(max(now - self._loaded_at, INTERVAL_S), MAX_IDLE_INTERVAL_S)
+
+    def next_due(self) -> float:
+        """When the time needs a log entry of its own."""
+        return self._due
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Store the time of an idle group."""
+        if self._turn.now >= self._due:
+            self.record_time()
+
+
+def _merge_shortest(stops: list[Stop]) -> None:
+    """Add the shortest stop to the start of the next one. The total stays, and nothing expires earlier."""
+    index = min(range(len(stops) - 1), key=lambda each: stops[each][1] - stops[each][0])
+    (start, end), (next_start, next_end) = stops[index : index + 2]
+    stops[index : index + 2] = [(next_start - (end - start), next_end)]
