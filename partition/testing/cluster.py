@@ -323,6 +323,10 @@ class Cluster:
                 self.step_clock(until)
                 self._deliver_until(self.now)
             self._deliver_until(inf)
+            for group in self.groups:
+                group.stops.record_time()  # or a crash would take idle time for a stop, and delay expiries
+            if any(group.turn.has_changes for group in self.groups):
+                self._run_turns()
 
     def wait(self, is_ready: Callable[[], bool]) -> bool:
         """In an overlapping action, let the others run until a condition holds. Otherwise do nothing.

@@ -79,6 +79,13 @@ def assert_days_left(world, days):
     assert kept_after(world, 0.2) == set()
 
 
+def idle(world, seconds):
+    """Unlike `advance`, this does not store the time at its end."""
+    until = world.now + seconds
+    while world.now < until:
+        world._cluster.step_clock(until)
+
+
 def record_of(group):
     return group.system_objects.get(object_id(group.first_partition, STOPS_LOCAL), StoredStops)
 
@@ -160,9 +167,18 @@ def test_at_least_half_of_an_idle_run_counts(run_s):
     world.guest("ann").call("logout")
     began = world.now
     for _ in range(10):
-        world.advance(run_s)
+        idle(world, run_s)
         world.restart(0)
     assert world._cluster.groups[0].stops.seconds_since(began) <= 10 * run_s / 2
+
+
+def test_a_busy_group_stores_the_time_with_its_entries():
+    world = assembled_world([game()], 1)
+    world.guest("ann").call("logout")
+    world.advance(DAY_S)
+    idle(world, 3600)
+    world.guest("bob")
+    assert record_of(world._cluster.groups[0]).at == world.now
 
 
 def test_an_idle_group_stores_the_time_rarely_and_only_while_data_can_expire():
@@ -171,7 +187,7 @@ def test_an_idle_group_stores_the_time_rarely_and_only_while_data_can_expire():
     world.guest("ann").call("logout")
     world.advance(DAY_S)
     writes, steps = group.turn.writes, len(world.steps)
-    world.advance(2 * DAY_S)
+    idle(world, 2 * DAY_S)
     assert (group.turn.writes - writes, len(world.steps)) == (8, steps)
     world.advance(KEPT_DAYS * DAY_S)
     assert not world.all("player") and group.stops.next_due() == inf
