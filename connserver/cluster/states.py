@@ -40,8 +40,10 @@ CERTIFICATES: Final = "certificates"
 BACKUP: Final = "backup"
 """The roles that run a periodic job. As its endpoint, each reports its last success: when the certificate
 expires, or when the last good backup was taken. Its `reason` says why the job fails."""
+NOTIFIER: Final = "notifier"
+"""The periodic job that sends alerts. Its endpoint says whether it is the cluster's sender."""
 CHECKING: Final = "(checking)"
-"""Follows that endpoint until the first run of the process has ended, because it may yet fail."""
+"""Follows a job's endpoint until the first run of the process has ended, because it may yet fail."""
 
 GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable"]]
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
@@ -114,6 +116,7 @@ WarningAlertName = Literal[
     "clients-refused",
     "certificate-failed",
     "backup-failed",
+    "notifier-failed",
 ]
 AlertName = CriticalAlertName | WarningAlertName
 ReportedAlertName: TypeAlias = Extensible[AlertName | Literal[""]]

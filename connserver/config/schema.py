@@ -344,6 +344,19 @@ class BackupConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AlertsConfig:
+    """`[alerts]`: the files with the URLs that receive alerts and heartbeats. The URLs are secrets."""
+
+    webhook_file: Path | None = rolling(None)
+    heartbeat_file: Path | None = rolling(None)
+
+    @property
+    def files(self) -> tuple[Path, ...]:
+        """The files that are set."""
+        return tuple(filter(None, (self.webhook_file, self.heartbeat_file)))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SecretFiles:
     """`[secrets]` of local.toml: the paths of this host's secret files."""
 
@@ -399,6 +412,7 @@ class ClusterConfig:
     console: ConsoleConfig = ConsoleConfig()
     https: HttpsConfig = HttpsConfig()
     backup: BackupConfig = BackupConfig()
+    alerts: AlertsConfig = AlertsConfig()
     local: LocalConfig = LocalConfig()
 
     def node(self, name: str) -> NodeConfig:

@@ -20,7 +20,7 @@ from connserver.cluster.admin_api.base import (
     RunsOn,
 )
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import OperationRecord
+from connserver.cluster.messages import NotifierReport, OperationRecord
 from connserver.cluster.states import (
     GroupStateName,
     NodeStateName,
@@ -256,6 +256,19 @@ class GetStatus(Request[Status]):
     """Read the full status."""
 
     command = Command("status", RunsOn.GOSSIP, mutates=False, flag="verbose")
+
+
+class Notifiers(AdminRecord):
+    """The last known report of each notifier. Those of nodes that are down have no ticket."""
+
+    reports: list[NotifierReport]
+
+
+class ReportNotifier(Request[Notifiers]):
+    """Publish the state of this host's notifier, and read that of the others."""
+
+    command = Command("notifier.report", RunsOn.GOSSIP, mutates=True)
+    report: NotifierReport
 
 
 # --- routes ---

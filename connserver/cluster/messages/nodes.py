@@ -216,6 +216,32 @@ class SettingsUse(Row):
     waits: Text = ""
 
 
+class Notice(Row):
+    """The subjects for which the webhook was told that the alert `name` has begun, and not that it has ended.
+
+    Of two notices with one name, that with the higher `version` is newer.
+    """
+
+    name: Text
+    version: Number
+    severity: Bounded[SeverityName]
+    subjects: list[Text]
+
+
+class NotifierReport(Row):
+    """The state of a host's notifier (see `connserver.admin.notifier.machine`).
+
+    * `node`: the first node of its host.
+    * `ticket`: the notifier with the lowest one sends; 0 if this one cannot.
+    * `is_failing`: its last message was not delivered.
+    """
+
+    node: Text
+    ticket: Number
+    is_failing: bool
+    notices: Rows[Notice]
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -228,6 +254,7 @@ class NodeRecord(Row):
     * `planned`: the first partition of each group, including the group that the next split creates.
     * `task`: the operation that runs on its host.
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
+    * `notifier`: the latest report of its host's notifier.
     """
 
     node: str
@@ -250,6 +277,7 @@ class NodeRecord(Row):
     planned: Rows[Number] = field(default_factory=list)
     task: OperationRecord | None = None
     failed_steps: Rows[OperationRecord] = field(default_factory=list)
+    notifier: NotifierReport | None = None
 
 
 class GetRecords(Row, tag=61):
