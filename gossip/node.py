@@ -18,6 +18,7 @@ from typing import Any
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.status import Notifiers, ReportNotifier
 from connserver.cluster.admin_api.topology import FinishUpgrade, PrepareGroup, SpreadGroups, UpgradeFinished
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
@@ -119,6 +120,7 @@ class GossipNode:
             FinishUpgrade.handled_by(self._finish_upgrade),
             SpreadGroups.handled_by(self._spread_groups),
             PrepareGroup.handled_by(self._prepare_group),
+            ReportNotifier.handled_by(self._report_notifier),
         )
         self.local_processes = LocalProcesses(
             identity,
@@ -324,6 +326,10 @@ class GossipNode:
             self._activate_level(level)
             self._publisher.pacing.send_early()
         return UpgradeFinished(level=level, before=before)
+
+    def _report_notifier(self, request: ReportNotifier, now: float) -> Notifiers:
+        self._updates.changed(self.local_processes.reports.store_notifier(request.report, now))
+        return Notifiers(self.admin_answers.cluster.notifiers())
 
     def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
         """From now on groups are spread evenly over the nodes."""
@@ -570,6 +576,7 @@ class GossipNode:
             planned=[*self._view.planned_groups.firsts],
             task=reports.task,
             failed_steps=self._operations.failed_steps(),
+            notifier=reports.notifier,
         )
 
     def _send_heartbeat(self, now: float) -> None:

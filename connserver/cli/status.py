@@ -32,7 +32,7 @@ from connserver.cluster.admin_api.status import (
     WaitStatus,
     describe_operation,
 )
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
 from connserver.supervisor.task_file import describe_failure
@@ -199,7 +199,7 @@ def _short_endpoint(process: ProcessStatus) -> str:
 
 def _process_reason(process: ProcessStatus) -> str:
     """Return what the process is waiting for, or else why it last crashed."""
-    if process.role in (BACKUP, CERTIFICATES) and process.state == "ready" and process.reason:
+    if process.role in (BACKUP, CERTIFICATES, NOTIFIER) and process.state == "ready" and process.reason:
         return "failing; see the alert"
     crash = process.last_end
     if crash.startswith(EXTERNAL_KILLS):

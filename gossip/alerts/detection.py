@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
-from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, AlertName, ArchiveStateName
+from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, NOTIFIER, AlertName, ArchiveStateName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
@@ -25,7 +25,11 @@ STORAGE_ALERTS: dict[ArchiveStateName, AlertName] = {
     "behind": "storage-behind",
 }
 """The alert for each storage state that workers report."""
-JOB_ALERTS: dict[str, AlertName] = {CERTIFICATES: "certificate-failed", BACKUP: "backup-failed"}
+JOB_ALERTS: dict[str, AlertName] = {
+    CERTIFICATES: "certificate-failed",
+    BACKUP: "backup-failed",
+    NOTIFIER: "notifier-failed",
+}
 """The alert for each role that runs a periodic job. The process supplies the text."""
 
 

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
+from connserver.cluster.messages import NodeRecord, NotifierReport, ProcessRecord, SettingsUse, WorkerRecord
 from connserver.cluster.states import LIVING, NodeStateName
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
@@ -120,6 +120,14 @@ class ClusterState:
         """A node's record, if it belongs to the node's current incarnation."""
         record = self.records.get(node)
         return record if record and record.incarnation == self.incarnations[node] else None
+
+    def notifiers(self) -> list[NotifierReport]:
+        """The notifiers' reports. A node that is down cannot send, but what it has sent still counts."""
+        return [
+            report if self.states[node] in LIVING and self.current(node) else replace(report, ticket=0)
+            for node, record in self.records.items()
+            if (report := record.notifier)
+        ]
 
     def worker(self, node: str, group: int) -> WorkerRecord | None:
         """A node's worker for a group, even one that has exited during the node's current incarnation."""

@@ -1,4 +1,4 @@
-"""The latest periodic reports from this node's gateways and from its host's supervisor.
+"""The latest periodic reports from this node's gateways and from its host's supervisor and notifier.
 
 Invariant: a report that is not repeated expires. No I/O; times are in monotonic seconds.
 """
@@ -10,7 +10,13 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from connserver.cluster.messages import GatewayReport, OperationRecord, ProcessRecord, ProcessTable
+from connserver.cluster.messages import (
+    GatewayReport,
+    NotifierReport,
+    OperationRecord,
+    ProcessRecord,
+    ProcessTable,
+)
 from connserver.limits import GATEWAYS_PER_NODE, REPORT_TIMEOUT_MS
 from gossip.membership.membership import Membership, NodeState
 from gossip.workers.worker_processes import Urgency
@@ -19,6 +25,8 @@ HOST_REPORTERS = 3
 """The number of nodes of a host that publish its whole process table."""
 STUCK_S = 15.0
 """A gateway that is silent for this long is not expected to recover."""
+NOTIFIER_TIMEOUT_S = 45.0
+"""Longer than a notifier waits for its requests, so that no other takes over in the middle of one."""
 
 
 class LocalReports(Struct):
@@ -32,6 +40,8 @@ class LocalReports(Struct):
     outdated: Collection[str] = ()
     """Nodes that must restart for changed settings of this host."""
     task: OperationRecord | None = None
+    notifier: NotifierReport | None = None
+    _notifier_at: float = 0.0
     _gateways: dict[str, tuple[float, GatewayReport]] = field(default_factory=dict)
     _silent: dict[str, GatewayReport] = field(default_factory=dict)
     """The last reports of gateways that have fallen silent and may still run."""
@@ -63,6 +73,11 @@ class LocalReports(Struct):
         self._silent = {row.name: row for row in self.hung_gateways()}
         return Urgency.STATE if is_changed else Urgency.NONE
 
+    def store_notifier(self, report: NotifierReport, now: float) -> Urgency:
+        """Store the notifier's report."""
+        before, self.notifier, self._notifier_at = self.notifier, report, now
+        return Urgency.NONE if report == before else Urgency.AT_ONCE
+
     @property
     def host_node(self) -> str:
         """The node that represents the host in alerts, so that all nodes of a host raise identical ones."""
@@ -83,7 +98,7 @@ class LocalReports(Struct):
         return [self._gateways[name][1] for name in sorted(self._gateways)]
 
     def tick(self, now: float) -> bool:
-        """Expire the reports older than REPORT_TIMEOUT_MS. Returns whether there were any."""
+        """Expire the reports that were not repeated in time. Returns whether there were any."""
         limit_s = REPORT_TIMEOUT_MS / 1000
         silent = [name for name, (at, _) in self._gateways.items() if now - at >= limit_s]
         for name in silent:
@@ -91,6 +106,9 @@ class LocalReports(Struct):
         if self.supervisor_silent(now) and self.processes:
             self.processes, self.storage, self.task = [], {}, None
             self.low_disk = self.low_memory = ""
+            return True
+        if self.notifier and now - self._notifier_at >= NOTIFIER_TIMEOUT_S:
+            self.notifier = None
             return True
         return bool(silent)
 

@@ -74,6 +74,7 @@ def _state(record: NodeRecord) -> object:
         record.receives_from,
         record.settings,
         record.planned,
+        record.notifier,
         record.task and (record.task.kind, record.task.step),
     )
 
