@@ -307,6 +307,12 @@ def _check_backup_schedule(config: ClusterConfig) -> Iterator[Problem]:
         yield Problem(("backup", "copy_to"), "no backups are taken, so none are copied; add every_hours = 24")
 
 
+def _check_alert_files(config: ClusterConfig) -> Iterator[Problem]:
+    for key in ("webhook_file", "heartbeat_file"):
+        if (file := getattr(config.alerts, key)) and {"http:", "https:"} & {*file.parts}:
+            yield Problem(("alerts", key), f"the URL is a secret; save it in a file, and name that in {key}")
+
+
 def _check_static_files(config: ClusterConfig) -> Iterator[Problem]:
     for key in ("fallback_page", "file_headers"):
         if config.gateway.files is None and getattr(config.gateway, key):
@@ -433,6 +439,7 @@ CHECKS: Final[tuple[tuple[str, Check], ...]] = (
     ),
     ("nodes.gateways https.domain https.port https.http_port", _check_https_ports),
     ("backup.every_hours", _check_backup_schedule),
+    ("alerts.webhook_file alerts.heartbeat_file", _check_alert_files),
     ("gateway.files", _check_static_files),
     ("storage.sql_views storage.idle_s", _check_sql_views),
     ("limits.message_bytes limits.login_message_bytes", _check_login_limit),

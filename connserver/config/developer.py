@@ -1,7 +1,7 @@
 """The configuration overrides of `cs-cluster dev`.
 
 Logins need no credentials, so the gateways listen only on loopback and on an address that the developer
-names. A game in development has neither a domain nor scheduled backups.
+names. A game in development has neither a domain nor scheduled backups, and sends no alerts.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from connserver.config.schema import AuthConfig, BackupConfig, ClusterConfig, Endpoint, HttpsConfig
+from connserver.config.schema import AlertsConfig, AuthConfig, BackupConfig, ClusterConfig, Endpoint, HttpsConfig
 from connserver.util.addresses import is_wildcard
 
 LOCAL: Final = "127.0.0.1"
@@ -53,6 +53,7 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
         auth=replace(auth, allow_anonymous=True),
         https=HttpsConfig(),
         backup=BackupConfig(),
+        alerts=AlertsConfig(),
         local=replace(config.local, open_login=True, lag_ms=developer.lag_ms, debug=developer.debug),
     )
 

@@ -58,7 +58,7 @@ def _without_secrets(dsn: str) -> str:
 
 
 def for_one_machine(text: str) -> tuple[str, list[str]]:
-    """Remove the database, other machines, the domain and backups from the settings, and describe that.
+    """Remove the database, other machines, domain, backups and alerts from the settings, and say so.
 
     The original cluster may still be running, and a restored copy must not contact any part of it.
     """
@@ -70,6 +70,8 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
         notes.append(f"no domain instead of {domain}")
     if document.pop("backup", {}).get("every_hours"):
         notes.append("no scheduled backups")
+    if document.pop("alerts", {}):
+        notes.append("no webhook or heartbeat")
     nodes = document.get("nodes", [])
     if not all(is_loopback(node.get("host", LOOPBACK)) for node in nodes):
         node = next((node for node in nodes if node.get("gateways")), nodes[0])

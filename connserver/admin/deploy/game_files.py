@@ -67,6 +67,7 @@ def _secret_files(config: ClusterConfig) -> dict[str, Path]:
     """A path outside the game's directory names a file that the operator has put on the server."""
     files = (
         *(config.auth.secret_file, config.storage.dsn_file, config.backup.rclone_config_file),
+        *config.alerts.files,
         *(config.gateway.tls_certificate_file, config.gateway.tls_key_file),
     )
     return {name: file for file in filter(None, files) if (name := _inside(config, file))}

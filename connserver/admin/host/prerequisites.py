@@ -96,8 +96,8 @@ def exposed_secrets(config: ClusterConfig) -> Finding:
 
         notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
     files = config.gateway.tls_key_file, config.storage.dsn_file, config.backup.rclone_config_file
-    for file in filter(None, files):
-        with suppress(FileNotFoundError), file.open("rb") as stream:
+    for file in filter(None, (*files, *config.alerts.files)):
+        with suppress(OSError), file.open("rb") as stream:
             if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
     return Finding(note="; ".join(filter(None, notes)))

@@ -91,6 +91,7 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
         folder / CERTIFICATES,  # authorities issue only a few certificates a week for one domain
         *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
         *(config.auth.secret_file, config.storage.dsn_file, config.backup.rclone_config_file),
+        *config.alerts.files,
     ]
     preserved = {path.resolve() for path in configured if path is not None and path.exists()}
     for path in _files(folder):

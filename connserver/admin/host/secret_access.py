@@ -26,6 +26,7 @@ def secret_files(config: ClusterConfig) -> set[Path]:
         config.gateway.tls_certificate_file,
         config.gateway.tls_key_file,
         config.backup.rclone_config_file,
+        *config.alerts.files,
     )
     return {file for file in files if file is not None and os.path.exists(file)}  # noqa: PTH110 - never raises
 

@@ -65,6 +65,11 @@ class Bundle:
             else:
                 self.secret_paths[key] = SECRET_NAMES[key]
                 self._add(file, SECRET_NAMES[key], is_secret=True)
+        for file in config.alerts.files:
+            if file.is_relative_to(self._folder) and file.is_file():
+                self._add(file, self._relative(file), is_secret=True)
+            else:
+                self.notes.append(f"The secret {file} is not in the game's directory; copy it yourself.")
         if config.gateway.tls_certificate_file is not None:
             self.notes.append("The TLS certificate is a copy: renew it on this machine, too.")
 

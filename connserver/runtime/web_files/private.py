@@ -42,6 +42,7 @@ class PrivateFiles:
             config.gateway.tls_key_file,
             config.storage.dsn_file,
             config.backup.rclone_config_file,
+            *config.alerts.files,
             *astuple(config.local.secrets),
         }
         self._files = {path: SECRET for path in secrets if path is not None}
