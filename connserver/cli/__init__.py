@@ -50,6 +50,7 @@ SECTIONS: Final = {
             "connserver.cli.web_console",
             "Open the web console to monitor and manage the cluster.",
         ),
+        "alert": ("connserver.cli.alerts", "Send a test to the webhook and the heartbeat URL."),
         "logs": ("connserver.cli.logs", "Show process logs, or the traceback of an incident."),
         "routes": ("connserver.cli.status", "Show the primary and backups of each partition group."),
         "route": ("connserver.cli.status", "Show which node serves an object, partition, room or user."),

@@ -10,7 +10,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from connserver.config.schema import AlertsConfig, AuthConfig, BackupConfig, ClusterConfig, Endpoint, HttpsConfig
+from connserver.config.schema import (
+    AlertsConfig,
+    AuthConfig,
+    BackupConfig,
+    ClusterConfig,
+    Endpoint,
+    HttpsConfig,
+)
 from connserver.util.addresses import is_wildcard
 
 LOCAL: Final = "127.0.0.1"

@@ -36,7 +36,7 @@ class PeriodicJob(Protocol):
         """Do the work if it is due. With `retry_now`, the delay after a failure is over."""
 
 
-async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event) -> None:
+async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event, interval_s: float) -> None:
     while True:
         retry_now = retry.is_set()
         retry.clear()
@@ -46,7 +46,7 @@ async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event) ->
         finished.result()
         lifeline.ready(job.last_success, job.problem)
         with suppress(TimeoutError):
-            await asyncio.wait_for(retry.wait(), POLL_INTERVAL_S)
+            await asyncio.wait_for(retry.wait(), interval_s)
 
 
 def _start_run(job: PeriodicJob, *, retry_now: bool) -> asyncio.Future[None]:
@@ -66,7 +66,9 @@ def _start_run(job: PeriodicJob, *, retry_now: bool) -> asyncio.Future[None]:
     return finished
 
 
-async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: PeriodicJob) -> None:
+async def _serve(
+    loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: PeriodicJob, interval_s: float
+) -> None:
     retry = asyncio.Event()
 
     def stop(reason: str) -> None:
@@ -74,7 +76,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: 
 
     lifeline, hangup = Lifeline(loop, options, stop), Hangup(loop, retry.set, None)
     lifeline.ready(f"{job.last_success} {CHECKING}".strip(), job.problem)
-    repeating = loop.create_task(_repeat(job, lifeline, retry))
+    repeating = loop.create_task(_repeat(job, lifeline, retry, interval_s))
     try:
         with suppress(asyncio.CancelledError):
             await repeating
@@ -86,8 +88,8 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: 
         lifeline.close()
 
 
-def run_periodically(options: ProcessOptions, job: PeriodicJob) -> int:
+def run_periodically(options: ProcessOptions, job: PeriodicJob, interval_s: float = POLL_INTERVAL_S) -> int:
     """Run a job until the supervisor stops this process; returns the exit status. SIGHUP retries it."""
     loop = asyncio.new_event_loop()
-    loop.run_until_complete(_serve(loop, options, job))
+    loop.run_until_complete(_serve(loop, options, job, interval_s))
     return 0

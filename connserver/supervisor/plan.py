@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -42,6 +42,7 @@ STOP_RANKS: Final = {
     BACKUP: 2,
     WORKER: 2,
     "gateway": 3,
+    NOTIFIER: 3,
 }
 """The shutdown order: the highest rank stops first, and the next one when all its processes have exited."""
 
@@ -125,6 +126,8 @@ def plan(
         specs.append(
             ProcessSpec(name=BACKUP, role=BACKUP, node=here[0].name, after=(STORAGE,), after_role="gateway")
         )
+    if config.alerts.files:
+        specs.append(ProcessSpec(name=NOTIFIER, role=NOTIFIER, node=here[0].name))
     if console:
         specs.append(ProcessSpec(name=CONSOLE, role=CONSOLE, node=here[0].name, listen=console))
     return tuple(specs)

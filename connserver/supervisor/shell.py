@@ -17,7 +17,7 @@ from msgspec import Struct
 from connserver import system, telemetry
 from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_feature_level
 from connserver.cluster.messages import ProcessRecord
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 from connserver.limits import PROCESS_START_S
 from connserver.protocol.records import replace
 from connserver.runtime.free_space import device_of, disk_full_problem
@@ -75,7 +75,7 @@ MODULES: Final = {
     METRICS: "connserver.supervisor.metrics.process",
 }
 """The entry module of each role, in the order in which they are needed. The caller adds ON_DEMAND_ROLES."""
-ON_DEMAND_ROLES: Final = (CONSOLE, SQL, CERTIFICATES, BACKUP)
+ON_DEMAND_ROLES: Final = (CONSOLE, SQL, CERTIFICATES, BACKUP, NOTIFIER)
 """Roles that few hosts run. The fork server does not preload their modules, which saves memory."""
 PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop", "psycopg")
 """Packages that the processes import lazily, and that the fork server should preload anyway."""
@@ -188,7 +188,7 @@ class Supervisor:
         """Stop these processes and start them again."""
         self._handle(RestartRequested(names))
 
-    def read_again(self, roles: tuple[str, ...] = ("gateway", CERTIFICATES, BACKUP)) -> None:
+    def read_again(self, roles: tuple[str, ...] = ("gateway", CERTIFICATES, BACKUP, NOTIFIER)) -> None:
         """Make the gateways reload their certificates, secrets and keys, and failed jobs try again now."""
         for row in self._tree.records():
             if row.role in roles and row.pid:
@@ -333,6 +333,8 @@ class Supervisor:
             names.append(CERTIFICATES)
         if (before.backup, before.log, old) != (config.backup, config.log, new):
             names.append(BACKUP)
+        if (before.alerts, before.log, before.nodes) != (config.alerts, config.log, config.nodes):
+            names.append(NOTIFIER)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
     def _handle(self, event: SupervisorEvent | Needs) -> None:

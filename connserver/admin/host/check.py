@@ -18,6 +18,7 @@ from connserver.admin.host.prerequisites import (
     exposed_secrets,
     few_nodes,
     file_faults,
+    notifier_problem,
     provider_problem,
     storage_problem,
     unreadable_secrets,
@@ -95,7 +96,7 @@ def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -
         raise ConfigError(faults)  # the other checks read these files
     checks = (
         *(certificate_problem, exposed_secrets, unreadable_secrets, storage_problem, provider_problem),
-        *(state_problem, database_problem, few_nodes, copy_problem),
+        *(state_problem, database_problem, few_nodes, copy_problem, notifier_problem),
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()

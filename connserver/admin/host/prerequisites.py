@@ -119,6 +119,20 @@ def copy_problem(config: ClusterConfig) -> Finding:
     return Finding()
 
 
+def notifier_problem(config: ClusterConfig) -> Finding:
+    """Note an unusable file under [alerts]. The game must start without it."""
+    from connserver.admin.notifier.webhooks import NotDelivered, Webhook, read_url
+
+    try:
+        if config.alerts.webhook_file:
+            Webhook(config.alerts.webhook_file)
+        if config.alerts.heartbeat_file:
+            read_url(config.alerts.heartbeat_file)
+    except NotDelivered as error:
+        return Finding(note=str(error))
+    return Finding()
+
+
 def provider_problem(config: ClusterConfig) -> Finding:
     """Fetch and check the identity provider's keys."""
     if not config.auth.jwks:

@@ -12,7 +12,7 @@ import psutil
 from connserver.admin.client import Admin
 from connserver.admin.host.check import CheckResult, ConfigFault, check_config
 from connserver.admin.host.memory import limit_advice
-from connserver.admin.host.prerequisites import exposed_secrets
+from connserver.admin.host.prerequisites import exposed_secrets, notifier_problem
 from connserver.admin.host.production_settings import setting_advice, setting_faults
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.stored_state import unfinished_upgrade
@@ -51,9 +51,10 @@ class _ProductionCheck:
     def run(self) -> CheckResult:
         self._result.faults.extend(self._locate(setting_faults(self._config)))
         self._result.advice.extend(self._locate(setting_advice(self._config)))
-        if (exposed := exposed_secrets(self._config).note) in self._result.notes:
-            self._result.notes.remove(exposed)
-            self._add_fault(exposed)
+        for check in (exposed_secrets, notifier_problem):
+            if (note := check(self._config).note) in self._result.notes:
+                self._result.notes.remove(note)
+                self._add_fault(note)
         if (advice := limit_advice(self._config)) and advice not in self._result.notes:
             self._result.notes.append(advice)
         if unfinished := unfinished_upgrade(self._config):

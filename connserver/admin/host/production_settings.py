@@ -67,10 +67,15 @@ def setting_advice(config: ClusterConfig) -> Iterator[Problem]:
         yield Problem(("auth", "jwt_roles_expire"), "roles outlive their tokens; set jwt_roles_expire = true")
     if _is_local(config.auth.jwks):
         yield Problem(("auth", "jwks"), "the identity provider is on this machine; check that it is no mock")
-    if not config.metrics.listen:
+    if not config.alerts.webhook_file:
         yield Problem(
-            ("metrics", "listen"),
-            "alerts are not exported; set listen under [metrics], or poll `cs-cluster status --json`",
+            ("alerts", "webhook_file"),
+            "alerts are not sent to you; set webhook_file under [alerts] for Discord, Slack or ntfy",
+        )
+    if not config.alerts.heartbeat_file:
+        yield Problem(
+            ("alerts", "heartbeat_file"),
+            "a dead server cannot report itself; set heartbeat_file under [alerts] for an outside monitor",
         )
     if config.log.level == "debug":
         yield Problem(("log", "level"), 'debug logs are large and can hold players\' data; use level "info"')

@@ -26,6 +26,7 @@ WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "sql-stale",
     "backup-failed",
     "certificate-failed",
+    "notifier-failed",
 )
 """Alerts about work that may itself be waiting for the restarted node, or for a service elsewhere."""
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.runtime.process import LOADING
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
@@ -25,6 +25,7 @@ ROLES: Final = {
     SQL: "SQL views",
     CERTIFICATES: "certificates",
     BACKUP: "backups",
+    NOTIFIER: "notifier",
     CONSOLE: "console",
 }
 """The display name of each role, in start order."""

@@ -14,7 +14,7 @@ from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import refuse_renamed_node, remember_file
 from connserver.admin.host.startup_progress import progress
 from connserver.cluster.messages import ProcessRecord
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 from connserver.errors import ClusterError, ConnServerError
 from connserver.runtime import hangup
 
@@ -30,6 +30,7 @@ SQL_MODULE: Final = "connserver.admin.sql.process"
 JOB_MODULES: Final = {
     CERTIFICATES: "connserver.supervisor.certificates.process",
     BACKUP: "connserver.admin.backup.scheduled",
+    NOTIFIER: "connserver.admin.notifier.process",
 }
 """The entry modules of optional processes. They are named here because most are above the supervisor."""
 TASK_FAILED: Final = "supervisor.task_failed"

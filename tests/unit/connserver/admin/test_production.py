@@ -18,7 +18,7 @@ READY = {
     "rooms.open": "false",
     "replication.durability": '"power"',
     "storage.history_days": "7",
-    "metrics.listen": '"127.0.0.1:9390"',
+    "alerts": '{webhook_file = "webhook.secret", heartbeat_file = "heartbeat.secret"}',
     "plugins": '[{path = "."}]',
 }
 PUBLIC = {"nodes": '[{name = "n1", gateways = ["0.0.0.0:9000"]}]'}
@@ -64,7 +64,8 @@ plugin.providers.append(Bank())
         ({"replication.durability": '"process"', "storage.history_days": "0"}, "", "durability history_days"),
         ({"limits.logins_per_minute": "0", "log.level": '"debug"'}, "", "logins_per_minute level"),
         ({"auth.provider": '"jwt"', "auth.jwks": '"http://localhost/keys"'}, "", "jwt_roles_expire jwks"),
-        (TLS | {"console.listen": '"[::]:9380"', "metrics.listen": '""'}, "", "listen listen"),
+        (TLS | {"console.listen": '"[::]:9380"', "metrics.listen": '"[::]:9390"'}, "", "listen listen"),
+        ({"alerts": "{}"}, "", "webhook_file heartbeat_file"),
         ({"plugins": f'[{{path = "{shipped_plugins()[0].as_posix()}"}}]'}, "", "path"),
     ],
 )

@@ -17,7 +17,7 @@ def test_a_stalled_run_is_a_problem_until_it_ends():
     async def observe() -> None:
         reports = asyncio.Queue()
         lifeline = SimpleNamespace(ready=lambda *report: reports.put_nowait(report))
-        task = asyncio.create_task(_repeat(job, lifeline, asyncio.Event()))
+        task = asyncio.create_task(_repeat(job, lifeline, asyncio.Event(), 30.0))
         assert await reports.get() == ("yesterday", "overdue")
         may_end.set()
         while await reports.get() != ("yesterday", ""):
