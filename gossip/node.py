@@ -18,6 +18,7 @@ from typing import Any
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.status import Notifiers, ReportNotifier
 from connserver.cluster.admin_api.topology import (
     FinishUpgrade,
     PrepareGroup,
@@ -129,6 +130,7 @@ class GossipNode:
             SpreadGroups.handled_by(self._spread_groups),
             PrepareGroup.handled_by(self._prepare_group),
             ReplaceArchive.handled_by(self._replace_archive),
+            ReportNotifier.handled_by(self._report_notifier),
         )
         self.local_processes = LocalProcesses(
             identity,
@@ -335,6 +337,10 @@ class GossipNode:
             self._activate_level(level)
             self._publisher.pacing.send_early()
         return UpgradeFinished(level=level, before=before)
+
+    def _report_notifier(self, request: ReportNotifier, now: float) -> Notifiers:
+        self._updates.changed(self.local_processes.reports.store_notifier(request.report, now))
+        return Notifiers(self.admin_answers.cluster.notifiers())
 
     def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
         """From now on groups are spread evenly over the nodes."""
@@ -603,6 +609,7 @@ class GossipNode:
             task=reports.task,
             failed_steps=self._operations.failed_steps(),
             archive=self._archive if self._archive.generation else None,
+            notifier=reports.notifier,
         )
 
     def _send_heartbeat(self, now: float) -> None:

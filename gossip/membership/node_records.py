@@ -75,6 +75,7 @@ def _state(record: NodeRecord) -> object:
         record.settings,
         record.planned,
         record.archive,
+        record.notifier,
         record.task and (record.task.kind, record.task.step),
     )
 

@@ -97,8 +97,8 @@ def exposed_secrets(config: ClusterConfig) -> Finding:
 
         notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
     files = config.gateway.tls_key_file, config.storage.dsn_file, config.backup.rclone_config_file
-    for file in filter(None, files):
-        with suppress(FileNotFoundError), file.open("rb") as stream:
+    for file in filter(None, (*files, *config.alerts.files)):
+        with suppress(OSError), file.open("rb") as stream:
             if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
     return Finding(note="; ".join(filter(None, notes)))
@@ -117,6 +117,20 @@ def copy_problem(config: ClusterConfig) -> Finding:
         return Finding(note="`copy_to` under [backup] needs rclone; install your system's package `rclone`")
     if config.backup.copy_to and file is not None and not os.path.lexists(file):
         return Finding(note=f"{file} does not exist; create it with `rclone config --config {file.name}`")
+    return Finding()
+
+
+def notifier_problem(config: ClusterConfig) -> Finding:
+    """Note an unusable file under [alerts]. The game must start without it."""
+    from connserver.admin.notifier.webhooks import NotDelivered, Webhook, read_url
+
+    try:
+        if config.alerts.webhook_file:
+            Webhook(config.alerts.webhook_file)
+        if config.alerts.heartbeat_file:
+            read_url(config.alerts.heartbeat_file)
+    except NotDelivered as error:
+        return Finding(note=str(error))
     return Finding()
 
 

@@ -230,6 +230,32 @@ class ArchiveReplacement(Row):
         return f"ArchiveReplacement({self.generation})"
 
 
+class Notice(Row):
+    """The subjects for which the webhook was told that the alert `name` has begun, and not that it has ended.
+
+    Of two notices with one name, that with the higher `version` is newer.
+    """
+
+    name: Text
+    version: Number
+    severity: Bounded[SeverityName]
+    subjects: list[Text]
+
+
+class NotifierReport(Row):
+    """The state of a host's notifier (see `connserver.admin.notifier.machine`).
+
+    * `node`: the first node of its host.
+    * `ticket`: the notifier with the lowest one sends; 0 if this one cannot.
+    * `is_failing`: its last message was not delivered.
+    """
+
+    node: Text
+    ticket: Number
+    is_failing: bool
+    notices: Rows[Notice]
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -243,6 +269,7 @@ class NodeRecord(Row):
     * `task`: the operation that runs on its host.
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
     * `archive`: the newest replacement of the database that it knows.
+    * `notifier`: the latest report of its host's notifier.
     """
 
     node: str
@@ -266,6 +293,7 @@ class NodeRecord(Row):
     task: OperationRecord | None = None
     failed_steps: Rows[OperationRecord] = field(default_factory=list)
     archive: ArchiveReplacement | None = None
+    notifier: NotifierReport | None = None
 
 
 class GetRecords(Row, tag=61):
