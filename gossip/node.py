@@ -114,7 +114,7 @@ class GossipNode:
         )
         self._view = ClusterView(self.membership, self.records, self.peering, self.node_placement)
         self._publisher = Publisher(identity, self.membership, self.node_placement, self.records)
-        self.settings = SettingsChange(identity.node, startup.settings, logs)
+        self.settings = SettingsChange(identity.node, startup.settings, logs, archive)
         self.admin_answers = AdminAnswers(
             self._view.cluster_state(()),
             operations=lambda: self._operations.describe(),

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from connserver.cluster.admin_api.recovery import ArchiveFailed, GroupArchive, Pending
 from connserver.cluster.admin_api.status import GroupStatus
 
 REPAIR_ARCHIVE: Final = (
@@ -26,6 +27,14 @@ def depends_on_archive(group: GroupStatus, stopping: Collection[str]) -> bool:
     ready = {member.node for member in group.members if member.ready}
     is_loaded = bool(group.loaded or ready)  # 0.6.0 reports only `ready`
     return is_loaded and 2 * len(ready.difference(stopping)) <= len(group.replicas)
+
+
+def reaches_log(archive: GroupArchive | Pending | ArchiveFailed, base: int) -> bool:
+    """Whether a query has found all that a log lacks which begins after op `base`.
+
+    A stop needs this proof, because a lost database is reported only after a timeout, and never while idle.
+    """
+    return base <= (archive.op if isinstance(archive, GroupArchive) and not archive.is_foreign else 0)
 
 
 def describe_risk(group: int) -> str:

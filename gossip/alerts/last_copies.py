@@ -6,12 +6,14 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from connserver.cluster.admin_api.status import GroupStatus
-from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk
+from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk, reaches_log
 from connserver.cluster.messages import RouteEntry
 from connserver.cluster.states import LIVING, ArchiveStateName
+from gossip.admin.replica_commands import Archive
 from gossip.admin.status import group_status
 from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
+from gossip.routing.table import positions
 
 UNUSABLE: Final = frozenset[ArchiveStateName]({"down", "foreign"})
 
@@ -38,6 +40,18 @@ def restart_risk(cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
     """Why a restart of this node could end the last complete copy of a group, or ""."""
     groups = (group for group in _unrestorable(cluster, routes) if depends_on_archive(group, [cluster.node]))
     return next((describe_risk(group.id) for group in groups), "")
+
+
+def confirms_restart(cluster: ClusterState, routes: Sequence[RouteEntry], archive: Archive) -> bool:
+    """Query the archive just before a restart that depends on it, since `restart_risk` may not know yet.
+
+    One group shows whether the database is there.
+    """
+    for route in routes:
+        if depends_on_archive(group_status(cluster, route), [cluster.node]):
+            base = min(row.base for row in positions(cluster, route).values() if row.base)
+            return reaches_log(archive.state(route.group), base)
+    return True
 
 
 def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:

@@ -20,6 +20,8 @@ from connserver.cluster.admin_api.topology import (
 )
 from connserver.cluster.messages import GetSettings, Heartbeat, RestartNode, RouteEntry, Settings, SettingsUse
 from connserver.config.differences import listed
+from gossip.admin.replica_commands import Archive
+from gossip.alerts.last_copies import confirms_restart
 from gossip.alerts.registry import Alert
 from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs
@@ -31,11 +33,12 @@ from gossip.settings.tracker import SettingsTracker, StartupSettings
 class SettingsChange:
     """A node's settings and its part in a rolling restart."""
 
-    def __init__(self, node: str, started: StartupSettings, logs: Logs) -> None:
+    def __init__(self, node: str, started: StartupSettings, logs: Logs, archive: Archive) -> None:
         self.tracker = SettingsTracker(node, started)
         self.rollout = Rollout(node, started.stored.led)
         self._node = node
         self._logs = logs
+        self._archive = archive
         self._stored = started.stored
 
     @property
@@ -75,7 +78,11 @@ class SettingsChange:
                 local.request_group(group, now)
         effects = self.store()
         is_free = cluster.placement is not None and not cluster.placement.groups_of(self._node)
-        if self.rollout.must_restart(routes, now) or (self.tracker.known.is_removed and is_free):
+        has_turn = self.rollout.phase is RestartPhase.RESTARTING
+        may_restart = has_turn and confirms_restart(cluster, routes, self._archive)
+        if (may_restart and self.rollout.must_restart(routes, now)) or (
+            self.tracker.known.is_removed and is_free
+        ):
             effects += [SendLocal(local.supervisor, RestartNode(self._node))] if local.supervisor else []
         return is_other_turn or bool(effects), effects
 

@@ -10,9 +10,9 @@ from connserver.admin.client import Admin
 from connserver.admin.host.readiness import POLL_INTERVAL_S, REPLY_TIMEOUT_S
 from connserver.admin.operations import ignore
 from connserver.admin.polling import Waiting, follow, until
-from connserver.cluster.admin_api.recovery import GroupArchive, InspectReplica, Pending, ReplicaLog
+from connserver.cluster.admin_api.recovery import InspectReplica, Pending, ReplicaLog
 from connserver.cluster.admin_api.status import GetStatus, GroupStatus
-from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk
+from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk, reaches_log
 from connserver.errors import ClusterError
 from connserver.runtime.free_space import disk_full_problem
 
@@ -58,17 +58,10 @@ def _find_risk(admin: Admin, stops: Sequence[Collection[str]]) -> str:
 
 
 def _is_archived(admin: Admin, group: GroupStatus) -> bool:
-    """Whether some node finds that the archive reaches the start of its log.
-
-    The database is queried, because `status` shows its loss only after a timeout, and never while it is idle.
-    """
     for node in (member.node for member in group.members if member.head):
         with suppress(ClusterError):
-            if log := _inspect(admin, group.id, node):
-                archive = log.archive
-                archived = archive.op if isinstance(archive, GroupArchive) and not archive.is_foreign else 0
-                if archived >= log.base:
-                    return True
+            if (log := _inspect(admin, group.id, node)) and reaches_log(log.archive, log.base):
+                return True
     return False
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 from connserver import telemetry
 from connserver.admin.client import Admin
+from connserver.admin.host.archive_move import is_lost
 from connserver.admin.host.settings_file import ConfigLoader, active_text, file_state
 from connserver.admin.joining.bundle import Bundle
 from connserver.admin.joining.invitations import Invitation, Invitations
@@ -26,7 +27,6 @@ from connserver.admin.joining.messages import (
     Welcome,
 )
 from connserver.admin.nodes.changes import Callbacks, NodePlan, admit_node, propose_node
-from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.admin_api.topology import GetActiveSettings
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import Locations
@@ -103,7 +103,7 @@ class Inviter:
         with self._admin() as admin:
             node = propose_node(admin, request.name, request.address, request.level, self._load_config)
             text = self._active_text(admin)
-            is_database_down = admin.call(GetStatus()).storage.state == "down"
+            is_database_down = is_lost(admin)
         config = self._load_config(text)
         machine.bundle = bundle = Bundle(config)
         text = text if node.name in names_of(text) else with_node(text, node)

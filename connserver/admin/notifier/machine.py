@@ -59,7 +59,9 @@ class _Cause(Struct):
 
 
 def is_served(status: Status) -> bool:
-    """Whether all groups have a primary, and a gateway runs."""
+    """Whether all groups have a primary that can write, and a gateway runs."""
+    if any(alert.name == "log-full" for alert in status.alerts):
+        return False
     return bool(status.gateways) and all(group.state == "ready" for group in status.groups)
 
 

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import dataclasses
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.recovery.sources import Archive, LogState, choose_source
-from connserver.cluster.admin_api.recovery import ArchiveFailed, Pending, ReplicaLog
-from connserver.cluster.messages import ArchiveReplacement, WorkerRecord
+from connserver.cluster.admin_api.recovery import ArchiveFailed, GroupArchive, Pending, ReplicaLog
+from connserver.cluster.messages import ArchiveReplacement, RestartNode, WorkerRecord
 from connserver.config import ClusterConfig, LocalConfig
 from connserver.errors import ClusterError
 from connserver.storage.replacement import external_dsn, replacement_file, store_replacement
 from gossip.alerts.last_copies import last_copy_alerts
+from gossip.effects import SendLocal
 from gossip.routing.table import table
+from gossip.settings.change import SettingsChange
 from gossip.settings.rollout import RestartPhase, Rollout
+from gossip.settings.tracker import StartupSettings
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.cluster_state import cluster_state, group_archive, row
 from tests.support.status import NODES, cluster_status, group_status, replica_status
@@ -90,6 +94,16 @@ def test_the_removal_of_a_dead_node_restarts_no_last_copy(report, restarts, advi
     assert (rollout.phase is RestartPhase.REQUESTED) == restarts, rollout.reason
     texts = [alert.text for alert in last_copy_alerts(cluster, table(cluster))]
     assert len(texts) == bool(advice) and all(words in texts[0] for words in advice)
+
+
+@pytest.mark.parametrize("archive", [DOWN, Pending(), group_archive(era=1, view=0, op=5)])
+def test_a_restart_does_not_outrun_the_report_of_a_lost_database(archive):
+    cluster, local = two_survivors(), Mock(supervisor=b"supervisor")
+    local.reports.outdated = ()
+    change = SettingsChange("n1", StartupSettings(), Mock(), Mock(state=lambda group: archive))
+    change.rollout = Mock(phase=RestartPhase.RESTARTING, led=(), to_move=lambda routes, now: [])
+    _, effects = change.update(cluster, table(cluster), local, 0)
+    assert (SendLocal(b"supervisor", RestartNode("n1")) in effects) == isinstance(archive, GroupArchive)
 
 
 @pytest.mark.parametrize("archive", [Archive(error="no reply"), Archive(era=1)])
