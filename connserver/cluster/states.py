@@ -47,6 +47,8 @@ GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
 WorkerRoleName: TypeAlias = Extensible[Literal["primary", "draining", "backup"]]
 RestartPhaseName: TypeAlias = Extensible[Literal["", "asks", "turn", "returns", "upgrade", "failed"]]
+CpuStateName: TypeAlias = Extensible[Literal["", "starved", "busy", "spare"]]
+LogLimitName: TypeAlias = Extensible[Literal["", "disk", "wal_max_bytes"]]
 JobStateName: TypeAlias = Extensible[Literal["queued", "retrying", "running"]]
 UndoStateName: TypeAlias = Extensible[Literal["running", "done", "refused"]]
 ErasurePhaseName: TypeAlias = Extensible[Literal["rooms", "objects", "history"]]
@@ -72,6 +74,7 @@ CriticalAlertName = Literal[
     "group-unserved",
     "group-unreached",
     "group-log",
+    "log-full",
     "worker-full",
     "object-damaged",
     "plugin-unloadable",
@@ -88,6 +91,9 @@ WarningAlertName = Literal[
     "clock-off",
     "copies-behind",
     "link-cut",
+    "primary-moved",
+    "replica-unknown",
+    "failovers-frequent",
     "placement-waits",
     "settings-differ",
     "settings-wait",

@@ -29,6 +29,8 @@ AFTER_S: Final[dict[AlertName, float]] = {
     "memory-low": 30.0,
     "clock-off": 10.0,
     "copies-behind": 30.0,
+    "replica-unknown": 20.0,
+    "log-full": 3.0,  # a primary with a full disk first tries to hand over
     "gateway-refuses": 3.0,  # processes whose supervisor was killed need a moment to exit
     "group-starting": 10.0,
     "settings-wait": 10.0,

@@ -24,6 +24,8 @@ WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "settings-wait",
     "operation-blocked",
     "sql-stale",
+    "failovers-frequent",
+    "primary-moved",
     "backup-failed",
     "certificate-failed",
 )

@@ -36,6 +36,7 @@ from connserver.cluster.messages.log import (
 )
 from connserver.cluster.messages.nodes import (
     AlertRecord,
+    CheckResults,
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -118,6 +119,7 @@ __all__ = [
     "BarrierPassed",
     "Bound",
     "Cause",
+    "CheckResults",
     "Closing",
     "Committed",
     "Configuration",

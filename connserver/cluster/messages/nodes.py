@@ -18,6 +18,8 @@ from connserver.cluster.messages.routes import (
 )
 from connserver.cluster.states import (
     ArchiveStateName,
+    CpuStateName,
+    LogLimitName,
     NodeStateName,
     ReplicaStateName,
     ReportedAlertName,
@@ -108,6 +110,7 @@ class GroupPosition(Row):
     * `problem`: why the replica does not participate, or "".
     * `nodes`: the group's members in this view, as far as the replica knows.
     * `waits`: what blocks a move to other nodes, once the move has taken long.
+    * `full`: the limit that its log has reached, or "".
     """
 
     group: Number
@@ -122,6 +125,7 @@ class GroupPosition(Row):
     problem: Text
     nodes: Rows[Text] = field(default_factory=list)
     waits: Text = ""
+    full: Bounded[LogLimitName] = ""
 
 
 class WaitRecord(Row):
@@ -158,6 +162,7 @@ class WorkerRecord(Row):
     * `waits`: its oldest stalled transactions.
     * `backlogs`: "jobs" and "timers", if they run late because too many are waiting.
     * `rejected`: the methods that it rejects for many players since its plugins changed.
+    * `missing`: the groups whose primaries do not answer it.
     """
 
     group: Number
@@ -184,6 +189,7 @@ class WorkerRecord(Row):
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[Text] = field(default_factory=list)
     rejected: Rows[Text] = field(default_factory=list)
+    missing: Rows[Number] = field(default_factory=list)
 
 
 class AlertRecord(Row):
@@ -216,6 +222,20 @@ class SettingsUse(Row):
     waits: Text = ""
 
 
+class CheckResults(Row):
+    """What a node has found by the tests of `gossip.routing.checks`.
+
+    * `reaches_storage`: whether it can read the archive, or None if that is not being tested.
+    * `blocked`: the group and node of each worker to which it cannot connect.
+    * `cpu`: "starved" if one of its workers is. While that is so elsewhere, "spare" or "busy" describes its
+      machine; "" offers no help.
+    """
+
+    reaches_storage: bool | None = None
+    blocked: Rows[tuple[Number, Text]] = field(default_factory=list)
+    cpu: Bounded[CpuStateName] = ""
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -228,6 +248,7 @@ class NodeRecord(Row):
     * `planned`: the first partition of each group, including the group that the next split creates.
     * `task`: the operation that runs on its host.
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
+    * `checks`: None in release 0.6.0.
     """
 
     node: str
@@ -250,6 +271,7 @@ class NodeRecord(Row):
     planned: Rows[Number] = field(default_factory=list)
     task: OperationRecord | None = None
     failed_steps: Rows[OperationRecord] = field(default_factory=list)
+    checks: CheckResults | None = None
 
 
 class GetRecords(Row, tag=61):

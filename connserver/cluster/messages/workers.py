@@ -103,6 +103,7 @@ class WorkerReport(Row, tag=32):
     waits: Rows[WaitRecord] = field(default_factory=list)
     backlogs: Rows[str] = field(default_factory=list)
     rejected: Rows[str] = field(default_factory=list)
+    missing: Rows[Number] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------
