@@ -67,6 +67,7 @@ def report(
         waits=describe_waits(primary.group) if primary else [],
         backlogs=backlogs(primary.group) if primary else [],
         rejected=primary.group.rejections.broken_methods() if primary else [],
+        missing=active.delivery.missing if active else [],
         full_mb=full_mb,
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,

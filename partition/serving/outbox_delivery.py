@@ -33,6 +33,9 @@ call.
 IDLE_S = 60.0
 """A stream is closed after this time without an outbox message."""
 
+SILENT_S = 3.0
+"""A group that has answered no heartbeat for this long is reported as missing."""
+
 Route = Callable[[int], RouteEntry | None]
 """Returns the route to a group's primary, or None if it is not known yet; `routed` is called when it is."""
 
@@ -95,6 +98,12 @@ class OutboxDelivery:
         """Return for how long a group has been known to have no primary, or None."""
         since = self._unserved_since.get(target)
         return None if since is None else self._loop.time() - since
+
+    @property
+    def missing(self) -> list[int]:
+        """The groups whose primaries do not answer."""
+        now = self._loop.time()
+        return [target for target, stream in self._streams.items() if now - stream.heard_at >= SILENT_S]
 
     def routed(self, entries: list[RouteEntry]) -> None:
         """Connect or reconnect the streams whose routes have changed."""

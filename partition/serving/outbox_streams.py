@@ -78,7 +78,7 @@ class OutboxStream:
         """Outbox messages without a number that are sent when the stream begins. Others are kept in the
         outbox."""
         self._opening_at = float("-inf")
-        self._created_at = loop.time()
+        self._created_at = self.heard_at = loop.time()
         self._heartbeat_at = 0.0
         identity = b"group:%d:%x:%x" % (group, boot, route.grant)
         self._channel = channels.connect(loop, context, identity, route.endpoint, self._received, self.tick)
@@ -145,7 +145,7 @@ class OutboxStream:
             message = decode(payload)
         except WireError:
             return
-        now = self._loop.time()
+        now = self.heard_at = self._loop.time()
         if isinstance(message, WrongGrant):
             self._duplex = None
         elif getattr(message, "grant", None) != self.route.grant:
