@@ -117,7 +117,7 @@ running."""
 SUBSCRIBER_LOST_MS = 2_000
 """Silence after which either end drops the connection. Until then published messages are kept in memory."""
 DEALER_LOST_MS = 5_000
-"""Time for which a peer may accept no TCP data before a DEALER replaces its connection."""
+"""Time for which a peer may accept no TCP data before the connection of a DEALER and a ROUTER is replaced."""
 STREAM_RETAINED_MESSAGES = 8_192
 """Unacknowledged messages of a stream. Beyond this, the stream is reopened."""
 STREAM_PROBE_MS = 200

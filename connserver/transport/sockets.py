@@ -9,6 +9,9 @@ Each option overrides one of these default behaviours, observed with libzmq 4.3.
 * HEARTBEAT_*: a SUB or PUB does not notice that the other host has lost power or its network. The SUB
   receives nothing more, and the PUB queues everything that it publishes.
 * TCP_MAXRT: Linux retransmits for about 15 minutes on a connection that a firewall or NAT has forgotten.
+  Backpressure does not trigger this timeout: ZeroMQ's thread reads until SOCKET_HIGH_WATER messages wait.
+* TCP_KEEPALIVE*: an end that has nothing to send never notices that its connection was forgotten.
+* CONNECT_TIMEOUT: during an outage, Linux's pauses between attempts to connect grow to a minute.
 * LINGER: a process waits at exit for unsent messages.
 * CURVE_*: connections are neither encrypted nor authenticated. Set for TCP if the context has a keyring.
 * HANDSHAKE_IVL: a rejected process finds out only after 30 s.
@@ -63,6 +66,10 @@ _FAILED = (
 _numbers = count()
 
 IPC = "ipc://"
+
+KEEPALIVE_IDLE_S = 2
+KEEPALIVE_PROBES = 3
+"""They are a second apart, so the last is unanswered after DEALER_LOST_MS."""
 
 HANDSHAKE_TIMEOUT_MS = 2_000
 """Timeout of the CURVE handshake. It is below GOSSIP_RECONNECT_MS, so that failures are noticed."""
@@ -129,7 +136,17 @@ def _create_socket(ctx: Context, kind: int) -> Socket:
     socket.setsockopt(zmq.MAXMSGSIZE, WIRE_MESSAGE_BYTES)
     socket.setsockopt(zmq.RECONNECT_IVL, int(RECONNECT_MS.first))
     socket.setsockopt(zmq.RECONNECT_IVL_MAX, int(RECONNECT_MS.longest))
+    socket.setsockopt(zmq.CONNECT_TIMEOUT, DEALER_LOST_MS)
     return socket
+
+
+def _drop_dead_connections(socket: Socket, *, enabled: bool = True) -> None:
+    """Have the kernel end a connection, busy or idle, whose peer acknowledges nothing for DEALER_LOST_MS."""
+    socket.setsockopt(zmq.TCP_MAXRT, DEALER_LOST_MS if enabled else 0)
+    socket.setsockopt(zmq.TCP_KEEPALIVE, 1 if enabled else -1)
+    socket.setsockopt(zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_IDLE_S)
+    socket.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)
+    socket.setsockopt(zmq.TCP_KEEPALIVE_CNT, KEEPALIVE_PROBES)
 
 
 def _ignore(frames: list[bytes]) -> None:
@@ -213,7 +230,7 @@ def _is_loopback(endpoint: str) -> bool:
 
 def _set_loopback_options(socket: Socket) -> None:
     socket.setsockopt(zmq.IPV6, 0)
-    socket.setsockopt(zmq.TCP_MAXRT, 0)  # no host can be lost, and under Wine every accept would fail
+    _drop_dead_connections(socket, enabled=False)  # no host can be lost; under Wine, accepts would fail
     socket.setsockopt(zmq.HANDSHAKE_IVL, int(loopback.HANDSHAKE_TIMEOUT_S * 1000))
     # This also limits the frames of a handshake. `send` splits larger messages.
     socket.setsockopt(zmq.MAXMSGSIZE, 2 * CHUNK_BYTES)
@@ -263,6 +280,7 @@ def router(ctx: Context) -> Socket:
     socket = _create_socket(ctx, zmq.ROUTER)
     socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
     socket.setsockopt(zmq.ROUTER_HANDOVER, 1)
+    _drop_dead_connections(socket, enabled=not system.WINDOWS)  # under Wine, accepts would fail
     return socket
 
 
@@ -279,6 +297,7 @@ def watched_dealer(ctx: Context, identity: bytes, endpoint: str) -> tuple[Socket
     The monitor detects an exit when the first reconnect is refused, so this socket reconnects quickly.
     """
     socket = _create_dealer(ctx, identity)
+    socket.setsockopt(zmq.CONNECT_TIMEOUT, 0)  # the monitor would take a timeout for a refusal
     monitor = PeerMonitor(ctx, socket)
     _connect(socket, endpoint, urgent=True)
     return socket, monitor
@@ -288,7 +307,7 @@ def _create_dealer(ctx: Context, identity: bytes) -> Socket:
     socket = _create_socket(ctx, zmq.DEALER)
     socket.setsockopt(zmq.IDENTITY, identity)
     socket.setsockopt(zmq.IMMEDIATE, 1)
-    socket.setsockopt(zmq.TCP_MAXRT, DEALER_LOST_MS)
+    _drop_dead_connections(socket)
     return socket
 
 
@@ -298,6 +317,7 @@ def public_router(ctx: Context, keys: KeyPair, max_message_bytes: int) -> Socket
     Its context must have no keyring.
     """
     socket = router(ctx)
+    _drop_dead_connections(socket, enabled=False)  # as in `public_dealer`
     socket.setsockopt(zmq.MAXMSGSIZE, max_message_bytes)
     socket.setsockopt(zmq.CURVE_SERVER, 1)
     socket.setsockopt(zmq.CURVE_SECRETKEY, keys.private)
@@ -308,7 +328,7 @@ def public_dealer(ctx: Context, endpoint: str, server_key: bytes) -> Socket:
     """A connection to a `public_router`. It becomes writable only if the server has proved that it owns
     `server_key`."""
     socket = _create_dealer(ctx, os.urandom(8).hex().encode())
-    socket.setsockopt(zmq.TCP_MAXRT, 0)  # its requests are not resent, so they must outlast a stall
+    _drop_dead_connections(socket, enabled=False)  # its requests are not resent, so they must outlast a stall
     public, private = zmq.curve_keypair()
     socket.setsockopt(zmq.CURVE_PUBLICKEY, public)
     socket.setsockopt(zmq.CURVE_SECRETKEY, private)

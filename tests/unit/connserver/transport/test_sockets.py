@@ -151,6 +151,33 @@ def test_a_dealer_replaces_a_connection_that_accepts_no_data(
         assert [next_event(), next_event()] == [None, sockets.Peer.CONNECTED], "the peer has not exited"
 
 
+@pytest.mark.slow
+@pytest.mark.linux("it relies on TCP_USER_TIMEOUT")
+def test_a_router_drops_a_connection_that_accepts_no_data_but_not_one_that_is_only_unread(
+    monkeypatch: pytest.MonkeyPatch, context: sockets.Context
+) -> None:
+    monkeypatch.setattr(sockets, "DEALER_LOST_MS", 500)
+    router = sockets.router(context)
+    monitor = router.get_monitor_socket(zmq.EVENT_DISCONNECTED)
+    endpoint = sockets.bind(router, "tcp://127.0.0.1:*")
+    busy = sockets.dealer(context, b"busy", endpoint)
+    monkeypatch.setattr(sockets, "SOCKET_HIGH_WATER", 1)
+    dead = sockets.dealer(context, b"dead", endpoint)
+    for dealer in (busy, dead):
+        dealer.send(b"hello")
+        identity, _ = router.recv_multipart()
+        for _ in range(200):
+            sockets.send(router, [identity, bytes(100_000)])
+    for _ in range(200):
+        busy.send(bytes(100_000))
+    was_dropped = monitor.poll(30_000)
+    router.disable_monitor()
+    assert was_dropped
+    for socket in (busy, router):
+        assert all(socket.poll(30_000) and socket.recv_multipart() for _ in range(200))
+        assert socket.get(zmq.TCP_KEEPALIVE) == 1, "or an idle connection could stay dead"
+
+
 def _threads() -> set[Path]:
     """Return the ZeroMQ threads of this process."""
     threads = Path("/proc/self/task").iterdir()
