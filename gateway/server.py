@@ -68,6 +68,10 @@ DRAIN_PER_TURN: Final = 512
 SETTLE_S: Final = 0.5
 """After the last client has left, workers have this long to acknowledge that the connections are gone."""
 
+AWAY_DRAIN_S: Final = 0.5
+"""Replaces `drain_ms` when other gateways serve better. Any reply may depend on a group that this one cannot
+reach, including one whose silence it has not noticed yet."""
+
 STOPPING: Final = CloseConnection(
     CloseCode.RECONNECT, "the gateway is stopping: reconnect", send_goodbye=True
 )
@@ -359,14 +363,15 @@ class Gateway:
 
     def _drain_clients(self, clients: list[ClientProtocol], closing: CloseConnection) -> None:
         """Tell clients to reconnect, in batches. They first get the replies that their worker can still give
-        within `drain_ms`.
+        within `drain_ms` or AWAY_DRAIN_S.
         """
         missing = self._worker_links.missing
         for client in clients[:DRAIN_PER_TURN]:
             client.leave(closing, at_once=client.binding is not None and client.binding.group in missing)
         if len(clients) > DRAIN_PER_TURN:
             self.loop.call_soon(self._drain_clients, clients[DRAIN_PER_TURN:], closing)
-        self.loop.call_later(self._drain_s, self._close_remaining, clients[:DRAIN_PER_TURN], closing)
+        wait_s = min(self._drain_s, AWAY_DRAIN_S) if closing is ELSEWHERE else self._drain_s
+        self.loop.call_later(wait_s, self._close_remaining, clients[:DRAIN_PER_TURN], closing)
 
     @staticmethod
     def _close_remaining(clients: list[ClientProtocol], closing: CloseConnection) -> None:
