@@ -30,6 +30,7 @@ from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
 from connserver.runtime.timers import CoalescedTimers
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ownership import ArchiveAccess
+from connserver.system import cpu_wait, idle_cpu_s
 from connserver.transport import sockets
 from connserver.transport.driver import Port, create_process_loop, open_context
 from connserver.transport.pipes import PipeServer
@@ -60,6 +61,7 @@ from gossip.peers.pipes import PeerPipes, connect_peers
 from gossip.placement.node_folder import NodeFolder
 from gossip.port_probe import PortProbe
 from gossip.publisher import GOSSIP_TOPIC
+from gossip.routing.checks import Probes
 from gossip.startup import identity_of, read_startup_state, replication_of
 from gossip.startup_failure import StartupFailure
 from gossip.wal.diagnostics import advice, failure
@@ -175,7 +177,12 @@ class Daemon:
         )
         incidents = IncidentReader(lambda: locations.log_dir)
         self._node = GossipNode(
-            startup, self._logs, self._eras, loop.time(), PortProbe().problem, incidents.read
+            startup,
+            self._logs,
+            self._eras,
+            loop.time(),
+            Probes(PortProbe().problem, cpu_wait, idle_cpu_s),
+            incidents.read,
         )
         self._node.disk_problems = self._logs.problems
         self._web_files = WebFileSync(loop, options.config, node)

@@ -64,10 +64,12 @@ from gossip.membership.membership import (
 from gossip.membership.node_records import NodeRecords
 from gossip.membership.pacing import pause_for
 from gossip.membership.relay import relayed_nodes
-from gossip.operations.driver import OperationDriver, Probe
+from gossip.operations.driver import OperationDriver
 from gossip.operations.step import Observation
 from gossip.peers.admission import Peering
 from gossip.publisher import Publisher
+from gossip.routing.checks import NO_PROBES, Checks, Probes
+from gossip.routing.partial_outages import Impairments
 from gossip.routing.table import READY
 from gossip.settings.change import SettingsChange
 from gossip.startup import StartupState
@@ -85,7 +87,7 @@ class GossipNode:
         logs: Logs,
         archive: Archive,
         now: float,
-        probe: Probe = lambda endpoint: "",
+        probes: Probes = NO_PROBES,
         read_incidents: IncidentHandler = no_incidents,
     ) -> None:
         identity = self.identity = startup.identity
@@ -130,8 +132,9 @@ class GossipNode:
             startup.crashes,
         )
         self._operations: OperationDriver = OperationDriver(
-            self._observe, logs, self.local_processes.submit, probe
+            self._observe, logs, self.local_processes.submit, probes.port
         )
+        self._impairments = Impairments(Checks(archive, probes))
         self._logs = logs
         self._wall_ms = startup.wall_ms
         self._workers = logs.workers
@@ -450,12 +453,15 @@ class GossipNode:
         self._effects += self.peering.search.update(cluster, known, self.membership.receives_from(now), now)
 
     def _update_links(self, now: float) -> None:
-        """Publish which nodes this one hears, and hand off the primaries that others cannot reach."""
+        """Publish which nodes this one hears, and hand off the primaries that cannot do their work here."""
         cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
         is_changed = self._view.links.update(cluster, now)
         if is_changed or self.membership.receives_from(now) != self.records.own.record.receives_from:
             self._updates.changed(Urgency.AT_ONCE)
-        for group, target in self._view.links.moves(cluster, routes, now).items():
+        moves = self._view.links.moves(cluster, routes, now) | self._impairments.moves(cluster, routes, now)
+        if self._impairments.checks.results != self.records.own.record.checks:
+            self._updates.changed(Urgency.NUMBERS)
+        for group, target in moves.items():
             refusal = self._logs.resign(group, target)
             self._warn("group.moved", group=group, target=target, refusal=refusal, cuts=cluster.cuts)
 
@@ -538,6 +544,8 @@ class GossipNode:
             *clock_alerts(self.clocks, now),
             *self.settings.alerts(self.admin_answers.cluster),
             *self._operations.alerts(),
+            *self._impairments.alerts(self.identity.node, self.admin_answers.routes.entries),
+            *self._workers.depositions.alerts(self.identity.node, now),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
         for alert in new:
@@ -570,6 +578,7 @@ class GossipNode:
             planned=[*self._view.planned_groups.firsts],
             task=reports.task,
             failed_steps=self._operations.failed_steps(),
+            checks=self._impairments.checks.results,
         )
 
     def _send_heartbeat(self, now: float) -> None:

@@ -22,6 +22,8 @@ __all__ = [
     "boot_clock_ns",
     "boot_id",
     "context_switches",
+    "cpu_wait",
+    "idle_cpu_s",
     "on_alarm",
     "sampled_thread_time",
     "set_alarm",
@@ -89,6 +91,25 @@ def times_waited() -> int:
     if sys.platform == "win32":
         return time.monotonic_ns()
     return resource.getrusage(_RUSAGE_THREAD if LINUX else resource.RUSAGE_SELF).ru_nvcsw
+
+
+def cpu_wait(pid: int) -> tuple[float, bool]:
+    """The seconds that a process's main thread has waited for a CPU core, and whether a signal has suspended
+    it. Only Linux tells."""
+    try:
+        waited_ns = int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[1])
+        state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
+    except (OSError, IndexError):
+        return 0.0, False
+    return waited_ns / 1e9, state == b"T"
+
+
+def idle_cpu_s() -> float:
+    """The sum of the seconds that this machine's CPU cores have been idle. Only Linux tells."""
+    try:
+        return float(Path("/proc/uptime").read_bytes().split()[1])
+    except (OSError, IndexError):
+        return 0.0
 
 
 def boot_id() -> str:

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
-from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, AlertName, ArchiveStateName
+from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, AlertName, ArchiveStateName, LogLimitName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from gossip.admin.replica_status import positions
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import ClusterState
@@ -37,6 +38,7 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
         return [_isolation(cluster), *alerts]
     alerts += _sql_views(cluster)
     alerts += _cuts(cluster, routes)
+    alerts += _replicas(cluster, routes)
     for entry in routes:
         if entry.state == UNAVAILABLE:
             text = f"Group {entry.group} is not served: {entry.reason}."
@@ -108,6 +110,39 @@ def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert
                 "network."
             )
             yield Alert("group-unreached", f"group:{group}", text)
+
+
+def _replicas(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
+    """Live nodes whose replicas are not reported, and groups that cannot commit because logs are full."""
+    unknown: set[str] = set()
+    stopped: dict[LogLimitName, list[str]] = {}
+    for entry in routes:
+        rows = positions(cluster, entry)
+        unknown.update(entry.replicas - rows.keys())
+        writable = sum(row.full != "disk" for row in rows.values())
+        if entry.node in rows and rows[entry.node].full:
+            stopped.setdefault(rows[entry.node].full, []).append(str(entry.group))
+        elif writable <= len(entry.replicas) // 2 < len(rows):
+            stopped.setdefault("disk", []).append(str(entry.group))
+    for name in sorted(unknown):
+        if cluster.states.get(name) == "alive" and not (
+            name in cluster.alive and cluster.alive[name].refusal
+        ):
+            text = (
+                f"Node {name} sends heartbeats, but the state of its replicas is unknown, so another failure "
+                "could stop their groups. Check the firewall for its ports (`cs-cluster check`), and the MTU."
+            )
+            yield Alert("replica-unknown", f"node:{name}", text)
+    for limit, groups in stopped.items():
+        remedy = (
+            "Free up disk space on their nodes"
+            if limit == "disk"
+            else "Fix PostgreSQL, so that the log can be archived, or raise `wal_max_bytes`"
+        )
+        text = (
+            f"The write-ahead log is full, so groups {', '.join(groups)} refuse writes and logins. {remedy}."
+        )
+        yield Alert("log-full", "storage", text)
 
 
 def _why_dead(cluster: ClusterState, name: str) -> str:
@@ -328,7 +363,7 @@ def _storage(cluster: ClusterState) -> Iterable[Alert]:
             continue
         what = f"PostgreSQL is {state} for groups {which}" + (f": {error}" if error else "")
         text = (
-            f"{what.rstrip('?')}. Commits continue, and the write-ahead log grows until PostgreSQL catches "
-            "up."
+            f"{what.rstrip('?')}. The write-ahead log keeps their changes until PostgreSQL catches up; "
+            "while it is full, writes are refused."
         )
         yield Alert(name, "storage", text)

@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
+from connserver.cluster.messages import CheckResults, NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
 from connserver.cluster.states import LIVING, NodeStateName
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
@@ -77,6 +77,22 @@ class ClusterState:
             unreached.setdefault(node, set()).add(other)
             unreached.setdefault(other, set()).add(node)
         return unreached
+
+    @cached_property
+    def alive(self) -> dict[str, NodeRecord]:
+        """The current records of the nodes that are alive and not suspected."""
+        names = (name for name, state in self.states.items() if state == "alive")
+        return {name: record for name in names if (record := self.current(name)) is not None}
+
+    @cached_property
+    def checks(self) -> dict[str, CheckResults]:
+        """The test results of the nodes in `alive` that publish them."""
+        return {name: record.checks for name, record in self.alive.items() if record.checks is not None}
+
+    @property
+    def has_starved_worker(self) -> bool:
+        """Whether any node reports a worker that is starved of CPU."""
+        return any(each.cpu == "starved" for each in self.checks.values())
 
     def can_lead(self, node: str, group: int) -> bool:
         """Whether a node's replica and worker of a group could take over now."""

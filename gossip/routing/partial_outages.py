@@ -1,4 +1,4 @@
-"""Detects cut links between nodes, and decides where primaries must then move. No I/O; times are in seconds.
+"""Decides where primaries must move when live nodes cannot do their work. No I/O; times are in seconds.
 
 Each node's record lists the nodes whose heartbeats it receives directly, so all gossip processes see the same
 links. A link is up only if both directions work, because every connection needs both.
@@ -6,19 +6,30 @@ links. A link is up only if both directions work, because every connection needs
 While two live nodes cannot reach each other, their workers cannot call each other, and neither node's
 gateways reach all primaries. One of the two therefore hands its primaries off to nodes that reach every other
 node with primaries. That is the node with fewer primaries or, in a tie, the later one in cluster.toml.
-Nothing moves back automatically when the link recovers.
+
+A primary also moves if its node fails one of the `checks` that a backup's node passes. It moves only to a
+strictly better node, so it stays if all are equally affected, and cannot move in a circle.
+
+Every move is a handoff: the worker drains, and a worker with the loaded state takes over. Nothing moves back
+automatically.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from enum import IntFlag
 from itertools import chain
+
+from msgspec import Struct
 
 from connserver.cluster.messages import NodeRecord, RouteEntry
 from connserver.cluster.states import LIVING
+from connserver.limits import RECORD_TEXT_CHARS
 from connserver.util.backoff import Backoff
+from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState, Cut
+from gossip.routing.checks import Checks
 from gossip.routing.table import READY
 
 CUT_AFTER_S = 1.0
@@ -27,6 +38,31 @@ MOVE_BACKOFF_S = Backoff(3.0, 60.0)
 """The backoff between moves, in case a link flaps. A handoff that fails takes two seconds."""
 BACKOFF_RESET_S = 60.0
 """The backoff is reset after this long without a move."""
+WORSE_FOR_S = 8.0
+"""How long a backup's node must be better than the primary's. When a fault begins or ends for all nodes,
+their tests show it several seconds apart."""
+DRAIN_ATTEMPTS = 8
+"""A starved worker drains slowly. Its handoff is repeated this often without a pause, which extends it."""
+STARVED_MEMORY_S = 600.0
+"""A node that has given up a starved primary takes no other until no worker has been starved for this long.
+Its workers look healthy as soon as they are backups."""
+
+
+class Lack(IntFlag):
+    """What a node lacks to be a group's primary. A greater value is worse."""
+
+    NOTHING = 0
+    CPU = 1
+    STORAGE = 2
+    PORTS = 4
+
+
+EXPLANATIONS = {
+    Lack.PORTS: "connections between its workers and other nodes are blocked. Open the ports that "
+    "`cs-cluster check` lists",
+    Lack.STORAGE: "it cannot reach PostgreSQL. Check its network, its DSN and pg_hba.conf",
+    Lack.CPU: "its workers were starved of CPU. Check its CPU limits and the other programs on its machine",
+}
 
 
 class Links:
@@ -72,12 +108,98 @@ class Links:
         return handoffs
 
 
+class _Move(Struct):
+    cause: Lack
+    due: float
+    attempts: int = 0
+
+
+class Impairments:
+    """Tracks the groups that this node should hand over because of `checks`, and those that it has."""
+
+    def __init__(self, checks: Checks) -> None:
+        self.checks = checks
+        self._moves: dict[int, _Move] = {}
+        self._moved: dict[int, Lack] = {}
+        self._starved_at = float("-inf")
+
+    def moves(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> dict[int, str]:
+        """The groups that this node must hand over now, and the node that takes each."""
+        if not self.checks.update(cluster, routes, now, offers_cpu=Lack.CPU not in self._moved.values()):
+            return {}
+        self._update_moved(cluster, routes, now)
+        before, self._moves, handoffs = self._moves, {}, {}
+        for entry in routes:
+            if entry.node == cluster.node and (better := self._better_node(cluster, entry)):
+                target, cause = better
+                move = self._moves[entry.group] = before.get(entry.group, _Move(cause, now + WORSE_FOR_S))
+                if now >= move.due:
+                    handoffs[entry.group] = target
+                    move.cause, move.attempts = cause, move.attempts + 1
+                    if cause is not Lack.CPU or move.attempts % DRAIN_ATTEMPTS == 0:
+                        move.due = now + MOVE_BACKOFF_S.delay(move.attempts)
+        return handoffs
+
+    def _better_node(self, cluster: ClusterState, entry: RouteEntry) -> tuple[str, Lack] | None:
+        """The best backup's node and its main advantage, if the primary suffers from not having that."""
+        group, checks, worker = entry.group, self.checks, cluster.worker(entry.node, entry.group)
+        symptoms = Lack(
+            Lack.PORTS * (group in checks.disconnected)
+            | Lack.STORAGE * (worker is not None and worker.storage == "down")
+            | Lack.CPU * (group in checks.starved)
+        )
+        if not symptoms or not (own := symptoms & (_lacks(cluster, entry.node, group) | Lack.CPU)):
+            return None
+        candidates = {}
+        for name in entry.replicas:
+            results = cluster.checks.get(name)
+            if results and name not in (entry.node, *cluster.cut_from) and cluster.can_lead(name, group):
+                # Load never suspends a worker, so a busy machine is better for one that is suspended.
+                has_cpu = results.cpu == "spare" or (results.cpu == "busy" and checks.starved.get(group))
+                unproven = Lack.STORAGE * (not results.reaches_storage) | Lack.CPU * (not has_cpu)
+                candidates[name] = _lacks(cluster, name, group) | (own & unproven)
+        best = min(candidates.values(), default=own)
+        targets = [name for name, lacks in candidates.items() if lacks == best]
+        return (targets[group % len(targets)], max(own & ~best)) if best < own else None
+
+    def _update_moved(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
+        if cluster.has_starved_worker:
+            self._starved_at = now
+        remembered = Lack.CPU if now - self._starved_at < STARVED_MEMORY_S else Lack.NOTHING
+        tried = self._moved | {group: move.cause for group, move in self._moves.items() if move.attempts}
+        self._moved = {
+            entry.group: tried[entry.group]
+            for entry in routes
+            if entry.group in tried
+            and tried[entry.group] in _lacks(cluster, cluster.node, entry.group) | remembered
+            and (entry.node != cluster.node or entry.state != READY or entry.group in self._moves)
+        }
+
+    def alerts(self, node: str, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
+        """Say which primaries have left this node and why, for as long as the cause lasts."""
+        for cause in sorted({*self._moved.values()}):
+            entries = (entry for entry in routes if self._moved.get(entry.group) is cause)
+            if groups := ", ".join(str(entry.group) for entry in entries if entry.node != node):
+                text = (
+                    f"Node {node} has handed groups {groups} to other nodes, because {EXPLANATIONS[cause]}. "
+                    "When this alert has ended, `cs-cluster balance` moves them back."
+                )
+                yield Alert("primary-moved", f"node:{node}", text[:RECORD_TEXT_CHARS])
+
+
+def _lacks(cluster: ClusterState, node: str, group: int) -> Lack:
+    """The failed tests of ports and storage. A blocked connection is blamed on the end that has more of them,
+    or in a tie on the listening one."""
+    checks = cluster.checks
+    links = [(name, to) for name, results in checks.items() for each, to in results.blocked if each == group]
+    outgoing, incoming = Counter(name for name, _ in links), Counter(to for _, to in links)
+    blamed = {name if outgoing[name] > incoming[to] else to for name, to in links}
+    lacks_storage = node in checks and checks[node].reaches_storage is False
+    return Lack(Lack.PORTS * (node in blamed) | Lack.STORAGE * lacks_storage)
+
+
 def _down(cluster: ClusterState) -> Iterable[Cut]:
-    records = {
-        name: record
-        for name, state in cluster.states.items()
-        if state == "alive" and (record := cluster.current(name)) is not None
-    }
+    records = cluster.alive
     names = [*records]
     order = {name: index for index, name in enumerate(names)}
     links = {

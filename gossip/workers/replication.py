@@ -23,6 +23,7 @@ from connserver.cluster.codec import encode
 from connserver.cluster.messages import (
     BACKUP,
     NO_STATE,
+    PRIMARY,
     Archived,
     Attach,
     Drained,
@@ -35,6 +36,7 @@ from connserver.cluster.messages import (
     Submit,
     WorkerReport,
 )
+from connserver.cluster.states import LogLimitName
 from connserver.errors import TRY_AGAIN
 from connserver.limits import REPORT_TIMEOUT_MS, ROLE_MS
 from connserver.protocol.ids import SPLIT_ERA, GroupId, split_base_op
@@ -404,7 +406,7 @@ class Replication:
         for effect in self.host.flush(now, boot_time):
             if isinstance(effect, protocol.SendToWorker):
                 has_role_change |= isinstance(effect.message, Role)
-                self._forward(effect.group, effect.message)
+                self._forward(effect.group, effect.message, now)
             elif isinstance(effect, protocol.Publish):
                 self._effects.append(self._audience.narrow(effect, now))
             elif not isinstance(effect, protocol.ReplicaAlert):  # that is shown as `ReplicaStatus.problem`
@@ -424,15 +426,19 @@ class Replication:
         effects, self._effects = self._effects, []
         return effects
 
-    def _forward(self, group: GroupId, message: Any) -> None:
+    def _forward(self, group: GroupId, message: Any, now: float) -> None:
         worker = self.workers.attached.get(group)
         if worker is None:
             return
         replica = self.host.replicas.get(group)
         grant = replica.grant if replica else protocol.NO_GRANT
-        if isinstance(message, Role) and worker.grant != grant:
-            self.workers.set_grant(worker, grant)
-            self._changed(Urgency.GRANT)
+        if isinstance(message, Role):
+            if message.role == BACKUP and replica and worker.serves_in not in (None, replica.view):
+                self.workers.depositions.add(now)
+            worker.serves_in = message.view if message.role == PRIMARY else None
+            if worker.grant != grant:
+                self.workers.set_grant(worker, grant)
+                self._changed(Urgency.GRANT)
         self._send(worker, message)
 
     def _changed(self, urgency: Urgency) -> None:
@@ -470,8 +476,13 @@ class Replication:
         return GroupPosition(
             group, row.era, view, status.value, row.head, row.commit,
             row.base, row.archived_op, row.worker_ready, row.problem or self._archive_era_problem(row),
-            self._nodes(row, view), row.waits,
+            self._nodes(row, view), row.waits, full=self._reached_limit(group),
         )  # fmt: skip
+
+    def _reached_limit(self, group: GroupId) -> LogLimitName:
+        if self.host.replicas[group].disk_full:
+            return "disk"
+        return "wal_max_bytes" if self.host.payload_bytes > self.host.timing.log_bytes else ""
 
     def _nodes(self, row: ReplicaStatus, view: int) -> list[str]:
         """The members in `view`, which may belong to the configuration before the current one."""

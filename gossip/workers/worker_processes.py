@@ -18,6 +18,7 @@ from connserver.cluster.states import ProcessStateName, WorkerStateName
 from connserver.limits import WORKER_RECORD_BYTES
 from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import pack_record, replace
+from gossip.workers.depositions import Depositions
 
 DOWN: Final[frozenset[ProcessStateName]] = frozenset({"stopped", "failed", "backoff"})
 """The states of a ProcessRecord whose process is not running."""
@@ -55,6 +56,8 @@ class WorkerProcess(Struct):
     attempt: int = 0
     """The `Attach.attempt` that its replica has processed."""
     grant: int = 0
+    serves_in: int | None = None
+    """The view in which it is the primary, unless it is draining."""
 
     @property
     def group(self) -> int:
@@ -101,6 +104,7 @@ class WorkerProcesses:
         self.waiting: dict[int, WorkerProcess] = {}
         self.clocks: SharedClock | None = None
         """The cluster's clock, which primaries follow. The node sets it."""
+        self.depositions = Depositions()
         self._node = node
         self._exited: dict[int, WorkerProcess] = {}
         self._last_grants: dict[int, int] = {}

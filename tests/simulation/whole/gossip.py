@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from connserver.cluster.admin_api.recovery import Pending
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import Attach, ProcessRecord
 from connserver.transport import sockets
@@ -72,7 +74,8 @@ class Gossip:
             clock=self.process.clock,
         )
         logs = Logs(world, node)
-        self.machine = GossipNode(startup, logs, lambda group: {}, self.process.clock())
+        archive = SimpleNamespace(state=lambda group: Pending())
+        self.machine = GossipNode(startup, logs, archive, self.process.clock())
         self.process.run(self._listen)
 
     def _listen(self) -> None:

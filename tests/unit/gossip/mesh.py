@@ -50,6 +50,7 @@ from gossip.membership.membership import MembershipTiming
 from gossip.node import GossipNode
 from gossip.peers.admission import NodeIdentity
 from gossip.publisher import GOSSIP_TOPIC
+from gossip.routing.checks import Probes
 from gossip.settings.tracker import StartupSettings
 from gossip.startup import StartupState
 from gossip.workers.multicast import Multicast
@@ -138,8 +139,13 @@ class Mesh:
                 host.name, self.groups, self._boots, restored, self.log_timing, random, take_source, self.now
             )
             log = HostLogs(host, lambda: self.now)
-            host.node = GossipNode(startup, log, self, self.now)
+            archive, probes = self.surroundings(host)
+            host.node = GossipNode(startup, log, archive, self.now, probes)
             self._settle(host)
+
+    def surroundings(self, host: Host) -> tuple[Any, Probes]:
+        """The archive and the probes of a node."""
+        return self, Probes()
 
     def _started_with(self, host: Host) -> StartupSettings:
         """The settings of a node; see `settings_mesh`."""

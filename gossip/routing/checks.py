@@ -1,0 +1,140 @@
+"""Tests what a primary on this node would need, for `partial_outages`. No I/O; times are in seconds.
+
+A primary's trouble does not show that another node would do better. So when a process anywhere reports
+trouble, every node runs the matching test and publishes its result, and repeats it until no node fails it.
+A healthy cluster opens no connection for this.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import inf
+
+from msgspec import Struct
+
+from connserver.cluster.admin_api.recovery import GroupArchive, Pending
+from connserver.cluster.messages import CheckResults, RouteEntry
+from connserver.cluster.states import CpuStateName
+from gossip.admin.replica_commands import Archive
+from gossip.membership.cluster_state import ClusterState
+from gossip.routing.table import READY, SERVING
+
+INTERVAL_S = 1.0
+MAX_PROBED_GROUPS = 64
+"""Each port takes a thread. Further groups are tested once these have moved."""
+CPU_SAMPLES = 6
+STARVED_SHARE = 0.75
+"""A worker is starved if it is kept from running for this share of the time. Time in which it computes or
+blocks does not count, because its plugins would do the same on any node."""
+SPARE_CORES = 0.5
+"""The idle CPU that a machine needs to relieve a starved worker."""
+
+
+class Probes(Struct, frozen=True):
+    """The I/O behind the tests: `PortProbe.problem`, and two functions of `connserver.system`."""
+
+    port: Callable[[str], str | None] = lambda endpoint: ""
+    cpu_wait: Callable[[int], tuple[float, bool]] = lambda pid: (0.0, False)
+    idle_cpu_s: Callable[[], float] = lambda: 0.0
+
+
+NO_PROBES = Probes()
+
+
+class _CpuSample(Struct, frozen=True):
+    at: float
+    idle_s: float
+    waits: dict[int, tuple[float, bool]]
+
+
+class Checks:
+    """Keeps `results` up to date for this node's record."""
+
+    def __init__(self, archive: Archive, probes: Probes) -> None:
+        self.results = CheckResults()
+        self.disconnected: set[int] = set()
+        """Served groups whose primary is missed by a gateway or worker, or misses another primary."""
+        self.starved: dict[int, bool] = {}
+        """The groups whose worker on this node is starved, and whether that is because it is suspended."""
+        self._archive = archive
+        self._probes = probes
+        self._samples: deque[_CpuSample] = deque(maxlen=CPU_SAMPLES)
+        self._checked_at = -inf
+
+    def update(
+        self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float, *, offers_cpu: bool
+    ) -> bool:
+        """Run the tests if they are due. Returns whether they were."""
+        if now - self._checked_at < INTERVAL_S or len(cluster.states) == 1:
+            return False
+        self._checked_at, self.disconnected = now, _disconnected(cluster, routes)
+        self.results = CheckResults(
+            reaches_storage=self._check_storage(cluster),
+            blocked=self._check_ports(cluster, routes),
+            cpu=self._check_cpu(cluster, now, offers_cpu),
+        )
+        return True
+
+    def _check_storage(self, cluster: ClusterState) -> bool | None:
+        workers = (row for record in cluster.alive.values() for row in record.workers)
+        is_down = any(row.storage == "down" and row.state == SERVING for row in workers)
+        if not is_down and all(each.reaches_storage is not False for each in cluster.checks.values()):
+            return None
+        state = self._archive.state(0)
+        if isinstance(state, Pending):
+            return self.results.reaches_storage
+        return isinstance(state, GroupArchive) and not state.is_foreign
+
+    def _check_ports(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[tuple[int, str]]:
+        failed = {group for each in cluster.checks.values() for group, _ in each.blocked}
+        groups = {*[*sorted(self.disconnected), *sorted(failed)][:MAX_PROBED_GROUPS]}
+        peers = cluster.alive.keys() - {cluster.node, *cluster.cut_from.get(cluster.node, ())}
+        return [
+            (entry.group, name)
+            for entry in routes
+            if entry.group in groups
+            for name in entry.replicas
+            if name in peers and self._is_blocked(cluster, entry.group, name)
+        ]
+
+    def _is_blocked(self, cluster: ClusterState, group: int, node: str) -> bool:
+        """The kernel accepts connections however busy a worker is, so overload does not fail this test."""
+        worker = cluster.worker(node, group)
+        if worker is None or worker.state == "gone" or not worker.endpoint.startswith("tcp://"):
+            return False
+        problem = self._probes.port(worker.endpoint)
+        return (group, node) in self.results.blocked if problem is None else bool(problem)
+
+    def _check_cpu(self, cluster: ClusterState, now: float, offers_cpu: bool) -> CpuStateName:
+        is_needed = cluster.has_starved_worker
+        groups = {
+            row.pid: row.group
+            for row in cluster.records[cluster.node].workers
+            if row.state == SERVING or (is_needed and row.state == "ready")
+        }
+        last = _CpuSample(now, self._probes.idle_cpu_s(), {pid: self._probes.cpu_wait(pid) for pid in groups})
+        self._samples.append(last)
+        first, self.starved = self._samples[0], {}
+        for pid, group in groups.items():
+            waits = [sample.waits[pid] for sample in self._samples if pid in sample.waits]
+            if len(waits) == CPU_SAMPLES:
+                waiting = (waits[-1][0] - waits[0][0]) / (now - first.at)
+                suspended = sum(is_suspended for _, is_suspended in waits) / CPU_SAMPLES
+                if waiting + suspended >= STARVED_SHARE:
+                    self.starved[group] = suspended > waiting
+        if self.starved:
+            return "starved"
+        if not (is_needed and offers_cpu):
+            return ""
+        return "spare" if last.idle_s - first.idle_s > SPARE_CORES * (now - first.at) else "busy"
+
+
+def _disconnected(cluster: ClusterState, routes: Sequence[RouteEntry]) -> set[int]:
+    groups: set[int] = set()
+    for record in cluster.alive.values():
+        groups.update(*(row.missing for row in record.gateways))
+        groups.update(
+            *([row.group, *row.missing] for row in record.workers if row.missing and row.state == SERVING)
+        )
+    return {entry.group for entry in routes if entry.group in groups and entry.state == READY}
