@@ -95,12 +95,19 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
     A group that cannot move does not stop the others; `PartlyBalanced` is raised at the end.
     """
     result = Balanced(moved=[], failed=[], spread=_spread_groups(admin, progress))
-    alive = {node.name for node in admin.call(GetStatus()).nodes if node.state == "alive"}
+    status = admin.call(GetStatus())
+    alive = {node.name for node in status.nodes if node.state == "alive"}
+    impaired = {alert.about for alert in status.alerts if alert.name == "primary-moved"}
     for route in admin.call(ListRoutes()).routes:
         try:
             _require_served(route)
             preferred = route.replicas[0]
             if route.node != preferred and preferred in alive:
+                if f"node:{preferred}" in impaired:
+                    raise ClusterError(
+                        f"group {route.group} stays on {route.node}, because {preferred} has the alert "
+                        f"primary-moved; `cs-cluster failover {route.group} --to {preferred}` moves it anyway"
+                    )
                 handoff = fail_over.function(admin, route.group, preferred, show=progress.show)
                 result.moved.append(handoff)
                 progress.say(str(handoff))
