@@ -7,6 +7,7 @@
     scripts/chaos --workload register                                        histories must be linearizable
     scripts/chaos --crowd 500                                                kills a gateway with 500 clients
     scripts/chaos --control NAME --fault F                                   a known bug must be found
+    scripts/chaos --network [CASE]...                                        each network fault once
     scripts/chaos --list                                                     names
 
 The cluster has three nodes and PostgreSQL; as root, each node has its own network namespace. A failed trial
@@ -30,7 +31,7 @@ from random import Random
 from typing import Any
 
 from connserver.errors import ConnServerError
-from tests.failures import border_crowd, borders, crowd, pauses, trades, trial
+from tests.failures import border_crowd, borders, crowd, network_check, pauses, trades, trial
 from tests.failures.catalogue import FAULTS, NEED_CUTS, NEED_TAMPERING
 from tests.failures.controls import CONTROLS, with_control
 from tests.failures.load import WINDOW
@@ -47,9 +48,14 @@ def main() -> int:
     options = arguments()
     if options.list:
         print("workloads: ", *WORKLOADS, "\nfaults:    ", *FAULTS, "\ncontrols:  ", *CONTROLS)
+        print("network:   ", *network_check.CASES)
         return 0
     signal.signal(signal.SIGTERM, end)
     more = f'[replication]\ndurability = "{options.durability}"\nreads = "{options.reads}"\n'
+    if options.suspicion_ms:
+        more += f"suspicion_ms = {options.suspicion_ms}\n"
+    if options.network is not None:
+        return check_network(options, more)
     with world_for(options, groups=options.groups, more=more) as world:
         world.up()
         if options.borders:
@@ -79,6 +85,20 @@ def world_for(options: argparse.Namespace, **given: Any) -> AbstractContextManag
     if not (options.pauses or options.crowd) and NEED_TAMPERING.intersection(options.fault or FAULTS):
         return tampered_world(**given)
     return new_world(**given)
+
+
+def check_network(options: argparse.Namespace, more: str) -> int:
+    """Run the release check of network faults; returns the exit status."""
+    if not (network.possible() and shutil.which("nft") and Path("/dev/net/tun").exists()):
+        sys.exit("chaos: --network needs root, iproute2, nftables and /dev/net/tun")
+    with new_world(groups=options.groups, more=more, remote_database=True) as world:
+        names, good = options.network or [*network_check.CASES], False
+        try:
+            good = network_check.run(world.up(), names, options.seed, lambda result: shown(result, options))
+        finally:
+            if not good:
+                keep_logs(world, options.keep / "network")
+    return int(not good)
 
 
 def trade(world: World, options: argparse.Namespace) -> int:
@@ -129,6 +149,8 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--control", choices=sorted(CONTROLS))
     parser.add_argument("--keep", type=Path, default=Path("chaos-kept"), metavar="FOLDER")
     parser.add_argument("--borders", type=int, metavar="KILLS", help="kill nodes under a world's crowd")
+    parser.add_argument("--network", nargs="*", choices=[*network_check.CASES], metavar="CASE")
+    parser.add_argument("--suspicion-ms", type=int, metavar="MS", help="raise it on a busy machine")
     parser.add_argument("--list", action="store_true")
     return parser.parse_args()
 

@@ -7,21 +7,37 @@ from pathlib import Path
 
 import psutil
 import psycopg
+from psycopg.conninfo import make_conninfo
 
-from connserver.storage.embedded import EmbeddedPostgres
+from connserver.storage.embedded import PORT, EmbeddedPostgres
 from connserver.storage.lock import StateLock
 from tests.support.shared import give_database
+
+
+class _NetworkPostgres(EmbeddedPostgres):
+    """Also listens at `address`, if there is one, and trusts the test's private network there."""
+
+    address = ""
+
+    def _choose_address(self) -> dict[str, str]:
+        if self.address:
+            (self._data / "pg_hba.conf").write_text("local all all trust\nhost all all samenet trust\n")
+        return super()._choose_address() | ({"listen_addresses": self.address} if self.address else {})
 
 
 class Database:
     """A PostgreSQL server in a folder. Use it only in the main thread: the server ends with its parent
     thread."""
 
-    def __init__(self, folder: Path) -> None:
+    port = PORT
+
+    def __init__(self, folder: Path, address: str = "") -> None:
         self._lock = StateLock(folder).acquire()
         give_database(folder)
-        self._server = EmbeddedPostgres(folder, lock=self._lock)
-        self.dsn = self._server.start()
+        self._server = _NetworkPostgres(folder, lock=self._lock)
+        self._server.address = address
+        dsn = self._server.start()
+        self.dsn = make_conninfo(dsn, host=address) if address else dsn
         self._frozen: list[psutil.Process] = []
 
     def kill(self) -> None:

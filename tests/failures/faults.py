@@ -8,6 +8,7 @@ The other faults are in `faults_stops` (suspended processes), `faults_network` (
 unresponsive DNS server), `faults_storage` (PostgreSQL), `faults_space` (full memory or disks),
 `faults_patched` (patched processes), `faults_duplicate_node` (a replaced machine returns), `faults_planned`
 (handoffs and settings), `faults_nodes` (membership changes) and `faults_recovery` (recovery from PostgreSQL).
+`faults_gray` has those of `network_check`.
 """
 
 from __future__ import annotations

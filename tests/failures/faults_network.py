@@ -159,3 +159,10 @@ class Flapping(Isolate):
                 for way in ways:
                     world.network.heal(*way)
                 time.sleep(self._each_s)
+
+
+class FlappingLink(Flapping):
+    """Repeatedly cuts one link of the primary's node."""
+
+    name = "flapping-link"
+    ways = LinkDown.ways

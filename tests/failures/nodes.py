@@ -49,6 +49,8 @@ MAX_SPLITS: Final = 4
 _DEATH: Final = re.compile(r"^time=(\S+) .*event=process\.died name=(\S+)", re.MULTILINE)
 _BUG: Final = re.compile(r"^time=(?!.*(?:plugin\.incident|MemoryError)).* traceback=.*", re.MULTILINE)
 """A line of a log. A method may run out of time on a busy machine, and a worker out of memory."""
+LINGERING_ALERTS: Final = ("failovers-frequent", "primary-moved")
+"""These can outlast their cause by minutes."""
 START_S: Final = 180.0
 BOOTED: Final = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 """Runs a command that reads the boot id from a file; only its own mount namespace sees that."""
@@ -271,6 +273,19 @@ class World:
         served = [row for row in status["groups"] if row["primary"] and row["state"] == "ready"]
         return len(ready) == len(rows) >= expected_count and len(served) == groups
 
+    def health_problem(self) -> str:
+        """An alert, unserved group or unready replica that any node shows; "" if there is none."""
+        for name in self.nodes:
+            if (status := self.status(name)) is None:
+                return f"{name} does not answer"
+            problems = [row["text"] for row in status["alerts"] if row["name"] not in LINGERING_ALERTS]
+            for group in status["groups"]:
+                if group["state"] != "ready" or not all(row["ready"] for row in group["members"]):
+                    problems.append(f"group {group['id']} is {group['state']}, with {group['members']}")
+            if problems:
+                return f"{name}: {problems[0]}"
+        return ""
+
     def has_settings(self) -> bool:
         """Whether all nodes run with the settings of cluster.toml, and none restarts for them any more."""
         with contextlib.suppress(ConnServerError), next(iter(self.nodes.values())).admin() as admin:
@@ -384,6 +399,7 @@ def new_world(
     more: str = "",
     plugin: Path = HERE / "plugin",
     tampering: Tampering | None = None,
+    remote_database: bool = False,
 ) -> Iterator[World]:
     """A cluster that is not started yet; it is removed at the end."""
     # Not pytest's own folder: that is private, and root's PostgreSQL runs under another account.
@@ -395,7 +411,7 @@ def new_world(
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
         stack.callback(network.close)
-        database = Database(folder / "pg")
+        database = Database(folder / "pg", network.outside if remote_database and network.cuttable else "")
         file = folder / "cluster.toml"
         file.write_text(_configuration(network, database.dsn, groups, plugin, more))
         create_secret_file(find_secret_file(file, {}), [secrets.token_urlsafe(32)])
@@ -429,11 +445,11 @@ def _configuration(network: Network, dsn: str, groups: int, plugin: Path, more: 
     return head + "\n".join(rows)
 
 
-def until(what: str, look: Any, timeout_s: float) -> bool:
+def until(what: str, look: Any, timeout_s: float, interval_s: float = 0.02) -> bool:
     """Wait until `look` returns a true value; returns whether it did in time."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         if look():
             return True
-        time.sleep(0.02)
+        time.sleep(interval_s)
     return False

@@ -29,7 +29,7 @@ from tests.failures.faults import Fault
 from tests.failures.inventory import ALL_KINDS, Settlement, differences, inventory
 from tests.failures.line import Line
 from tests.failures.matrix import FULL_S, NO_STALL_MS, holds, named
-from tests.failures.nodes import World, new_world
+from tests.failures.nodes import LINGERING_ALERTS, World, new_world
 from tests.failures.reading import read
 from tests.failures.tampering import read_log
 from tests.failures.transcript import OPENED, Transcript
@@ -272,11 +272,13 @@ def test_no_request_is_lost_when_a_crowded_gateway_is_killed(world: World) -> No
 @pytest.mark.parametrize("in_order", [True, False])
 def test_a_dead_node_raises_one_alert_and_a_graceful_restart_none(world: World, in_order: bool) -> None:
     raised: set[tuple[str, str]] = set()
-    before = {row["about"] for row in (world.status("n1") or {"alerts": []})["alerts"]}  # of earlier faults
+    earlier = (world.status("n1") or {"alerts": []})["alerts"]  # of earlier faults
+    before = {row["about"] for row in earlier if row["name"] not in LINGERING_ALERTS}
 
     def sees(state: str) -> bool:
         status = world.status("n1") or {"alerts": [], "nodes": []}
-        raised.update((row["name"], row["about"]) for row in status["alerts"] if row["about"] not in before)
+        alerts = [row for row in status["alerts"] if row["name"] not in LINGERING_ALERTS]
+        raised.update((row["name"], row["about"]) for row in alerts if row["about"] not in before)
         shown = {row["name"]: row["state"] for row in status["nodes"]}
         served = all(row["state"] == "ready" and row["primary"] != "n3" for row in status.get("groups", []))
         return shown.get("n3") == state and (served or state == "alive")
