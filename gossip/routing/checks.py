@@ -79,6 +79,10 @@ class Checks:
     def _check_storage(self, cluster: ClusterState) -> bool | None:
         workers = (row for record in cluster.alive.values() for row in record.workers)
         is_down = any(row.storage == "down" and row.state == SERVING for row in workers)
+        # An archiver that gets no answer lags for ten seconds before it gives up.
+        is_down |= any(
+            row.storage == "lagging" and row.state == SERVING for row in cluster.records[cluster.node].workers
+        )
         if not is_down and all(each.reaches_storage is not False for each in cluster.checks.values()):
             return None
         state = self._archive.state(0)
@@ -88,7 +92,14 @@ class Checks:
 
     def _check_ports(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[tuple[int, str]]:
         failed = {group for each in cluster.checks.values() for group, _ in each.blocked}
-        groups = {*[*sorted(self.disconnected), *sorted(failed)][:MAX_PROBED_GROUPS]}
+        # A group that may move for another reason must not end up behind a blocked port.
+        impaired = {
+            name
+            for name, each in cluster.checks.items()
+            if each.reaches_storage is False or each.cpu == "starved"
+        }
+        movable = [entry.group for entry in routes if entry.node in impaired]
+        groups = {*[*sorted(self.disconnected), *movable, *sorted(failed)][:MAX_PROBED_GROUPS]}
         peers = cluster.alive.keys() - {cluster.node, *cluster.cut_from.get(cluster.node, ())}
         return [
             (entry.group, name)

@@ -60,7 +60,8 @@ def run(world: World, names: Sequence[str], seed: int, show: Callable[[trial.Res
             break
         print(f"[{number}/{len(names)}] {name}", flush=True)
         world.rest()
-        world.nodes["n1"].run("balance")  # so that calls between groups cross the network
+        # Calls between groups should cross the network. The last trial's alert may still prevent that.
+        until("balance", lambda: not world.nodes["n1"].run("balance").returncode, 10, interval_s=2)
         known = world.bugs()
         result = trial.run(
             world,
