@@ -134,7 +134,7 @@ class GossipNode:
         self._operations: OperationDriver = OperationDriver(
             self._observe, logs, self.local_processes.submit, probes.port
         )
-        self._impairments = Impairments(Checks(archive, probes))
+        self._impairments = Impairments(Checks(archive.state, probes))
         self._logs = logs
         self._wall_ms = startup.wall_ms
         self._workers = logs.workers
@@ -545,7 +545,6 @@ class GossipNode:
             *self.settings.alerts(self.admin_answers.cluster),
             *self._operations.alerts(),
             *self._impairments.alerts(self.identity.node, self.admin_answers.routes.entries),
-            *self._workers.depositions.alerts(self.identity.node, now),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
         for alert in new:

@@ -15,6 +15,7 @@ from connserver.system.platform import LINUX, WINDOWS
 __all__ = [
     "HAS_RECEIVE_LOW_WATER",
     "HAS_UNIX_SOCKETS",
+    "HAS_USER_TIMEOUT",
     "LOOPBACK",
     "Poller",
     "bind_port",
@@ -30,6 +31,9 @@ __all__ = [
 
 HAS_UNIX_SOCKETS: Final = not WINDOWS
 """Windows has them too, but Python and ZeroMQ cannot use them there."""
+
+HAS_USER_TIMEOUT: Final = LINUX
+"""Whether accepted connections can time out on unacknowledged data. Under Wine, the option fails accepts."""
 
 LOOPBACK: Final = "127.0.0.1"
 

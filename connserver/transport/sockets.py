@@ -280,7 +280,7 @@ def router(ctx: Context) -> Socket:
     socket = _create_socket(ctx, zmq.ROUTER)
     socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
     socket.setsockopt(zmq.ROUTER_HANDOVER, 1)
-    _drop_dead_connections(socket, enabled=not system.WINDOWS)  # under Wine, accepts would fail
+    _drop_dead_connections(socket, enabled=system.HAS_USER_TIMEOUT)
     return socket
 
 

@@ -28,13 +28,12 @@ from connserver.cluster.admin_api.status import GetNodeUsage, NodeUsage
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted
 from connserver.cluster.states import ABLE
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
-from gossip.admin import replica_status
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.consensus.replica import ReplicaStatus
 from gossip.membership.cluster_state import ClusterState
 from gossip.placement.moves import REPLICAS
 from gossip.placement.placement import CLUSTER_ID
-from gossip.routing.table import table
+from gossip.routing.table import positions, table
 
 
 class Log(Protocol):
@@ -178,8 +177,8 @@ class ReplicaCommands:
     def _refuse_with_majority(self, group: int, replica: ReplicaStatus) -> None:
         """Raise ClusterError if a majority of the group's replicas is alive and has the log."""
         cluster = self._cluster()
-        positions = replica_status.positions(cluster, table(cluster)[group])
-        nodes = [name for name, position in positions.items() if position.status in ABLE]
+        rows = positions(cluster, table(cluster)[group])
+        nodes = [name for name, position in rows.items() if position.status in ABLE]
         if len(nodes) > len(replica.placement) // 2:
             raise ClusterError(
                 f"a majority of group {group} has its log ({', '.join(nodes)}): there is nothing to recover"

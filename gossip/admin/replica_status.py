@@ -10,23 +10,12 @@ from typing import Final
 
 from connserver.cluster.admin_api.status import ReplicaStatus
 from connserver.cluster.messages import GroupPosition, RouteEntry
-from connserver.cluster.states import ABLE, LIVING
+from connserver.cluster.states import ABLE
 from gossip.membership.cluster_state import UNKNOWN, ClusterState
-from gossip.routing.table import READY
+from gossip.routing.table import READY, positions
 
 RECOVERING: Final = "recovering"
 RECOVER_COMMAND = "cs-cluster recover"
-
-
-def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPosition]:
-    """Return the positions of a group's replicas by node, as far as live nodes have reported them."""
-    by_node = {}
-    for name in entry.replicas:
-        record = cluster.current(name) if cluster.states.get(name) in LIVING else None
-        for row in record.positions if record else ():
-            if row.group == entry.group:
-                by_node[name] = row
-    return by_node
 
 
 def members(cluster: ClusterState, entry: RouteEntry) -> list[ReplicaStatus]:

@@ -40,7 +40,7 @@ from connserver.protocol.records import convert
 from gossip.admin import replica_status
 from gossip.consensus.protocol import FIRST_CONFIG
 from gossip.membership.cluster_state import ClusterState
-from gossip.routing.table import find, move_condition
+from gossip.routing.table import find, move_condition, positions
 
 STORAGE_RANKS: Final[dict[StorageStateName, int]] = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
 """The storage states of `status`, by severity. The worst one is shown."""
@@ -210,7 +210,7 @@ def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
 
 def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
     worker = cluster.worker(entry.node, entry.group) if entry.node else None
-    commit = replica_status.group_commit(replica_status.positions(cluster, entry))
+    commit = replica_status.group_commit(positions(cluster, entry))
     waits = worker.waits if worker and entry.state == "ready" else []
     return GroupStatus(
         id=entry.group,

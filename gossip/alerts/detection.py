@@ -9,12 +9,11 @@ from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, AlertName, ArchiveStateName, LogLimitName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
-from gossip.admin.replica_status import positions
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.partial_outages import misplaced
-from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
+from gossip.routing.table import STARTING, UNAVAILABLE, move_condition, positions
 
 BEHIND_ENTRIES = 1_000
 """A replica that lacks more committed entries than this raises an alert."""

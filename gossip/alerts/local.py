@@ -24,13 +24,20 @@ def local_alerts(
 ) -> Iterable[Alert]:
     """`disk_problems` lists the problems of the write-ahead log."""
     node = membership.node
-    yield from _workers(node, workers)
+    yield from _workers(node, workers, now)
     yield from _host(node, reports, disk_problems, now)
     yield from _gateways(node, reports)
     yield from _logs(node, positions, disk_problems)
 
 
-def _workers(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
+def _workers(node: str, workers: WorkerProcesses, now: float) -> Iterable[Alert]:
+    if workers.depositions.are_frequent(now):
+        text = (
+            f"Node {node} keeps losing its groups because heartbeats arrive late. Check its load, and "
+            "the packet loss and distance between the machines. Keep them in one region, or raise "
+            "`suspicion_ms` in `[replication]`."
+        )
+        yield Alert("failovers-frequent", f"node:{node}", text)
     for group, worker in workers.waiting.items():
         name, first = worker_name(node, group), workers.attached[group]
         text = (

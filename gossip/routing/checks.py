@@ -13,10 +13,9 @@ from math import inf
 
 from msgspec import Struct
 
-from connserver.cluster.admin_api.recovery import GroupArchive, Pending
+from connserver.cluster.admin_api.recovery import ArchiveFailed, GroupArchive, Pending
 from connserver.cluster.messages import CheckResults, RouteEntry
 from connserver.cluster.states import CpuStateName
-from gossip.admin.replica_commands import Archive
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY, SERVING
 
@@ -51,13 +50,15 @@ class _CpuSample(Struct, frozen=True):
 class Checks:
     """Keeps `results` up to date for this node's record."""
 
-    def __init__(self, archive: Archive, probes: Probes) -> None:
+    def __init__(
+        self, read_archive: Callable[[int], GroupArchive | Pending | ArchiveFailed], probes: Probes
+    ) -> None:
         self.results = CheckResults()
         self.disconnected: set[int] = set()
         """Served groups whose primary is missed by a gateway or worker, or misses another primary."""
         self.starved: dict[int, bool] = {}
         """The groups whose worker on this node is starved, and whether that is because it is suspended."""
-        self._archive = archive
+        self._read_archive = read_archive
         self._probes = probes
         self._samples: deque[_CpuSample] = deque(maxlen=CPU_SAMPLES)
         self._checked_at = -inf
@@ -85,7 +86,7 @@ class Checks:
         )
         if not is_down and all(each.reaches_storage is not False for each in cluster.checks.values()):
             return None
-        state = self._archive.state(0)
+        state = self._read_archive(0)
         if isinstance(state, Pending):
             return self.results.reaches_storage
         return isinstance(state, GroupArchive) and not state.is_foreign

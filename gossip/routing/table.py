@@ -110,6 +110,17 @@ def _condition(
     return _worker_condition(cluster, group, node)
 
 
+def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPosition]:
+    """Return the positions of a group's replicas by node, as far as live nodes have reported them."""
+    by_node = {}
+    for name in entry.replicas:
+        record = cluster.current(name) if cluster.states.get(name) in LIVING else None
+        for row in record.positions if record else ():
+            if row.group == entry.group:
+                by_node[name] = row
+    return by_node
+
+
 def move_condition(cluster: ClusterState, entry: RouteEntry) -> str:
     """What the move of a group waits for; "" if it does not move."""
     if not entry.moving_to:

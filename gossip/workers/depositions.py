@@ -5,10 +5,7 @@ Handoffs and crashes do not count: only a false suspicion takes a group from a w
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from math import inf
-
-from gossip.alerts.registry import Alert
 
 SAME_EVENT_S = 1.0
 """Groups that are lost within this time count once."""
@@ -29,12 +26,6 @@ class Depositions:
             self._count = self._count + 1 if now - self._last_at < QUIET_S else 1
             self._last_at = now
 
-    def alerts(self, node: str, now: float) -> Iterable[Alert]:
-        """The alert, from the FREQUENT-th loss until QUIET_S after the last."""
-        if self._count >= FREQUENT and now - self._last_at < QUIET_S:
-            text = (
-                f"Node {node} keeps losing its groups because heartbeats arrive late. Check its load, and "
-                "the packet loss and distance between the machines. Keep them in one region, or raise "
-                "`suspicion_ms` in `[replication]`."
-            )
-            yield Alert("failovers-frequent", f"node:{node}", text)
+    def are_frequent(self, now: float) -> bool:
+        """True after FREQUENT losses, until QUIET_S after the last."""
+        return self._count >= FREQUENT and now - self._last_at < QUIET_S
