@@ -40,7 +40,7 @@ from connserver.protocol.records import convert
 from gossip.admin import replica_status
 from gossip.consensus.protocol import FIRST_CONFIG
 from gossip.membership.cluster_state import ClusterState
-from gossip.routing.table import find, move_condition
+from gossip.routing.table import find, move_condition, positions
 
 STORAGE_RANKS: Final[dict[StorageStateName, int]] = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
 """The storage states of `status`, by severity. The worst one is shown."""
@@ -211,9 +211,9 @@ def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
 def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
     """Describe a group and its replicas."""
     worker = cluster.worker(entry.node, entry.group) if entry.node else None
-    positions = replica_status.positions(cluster, entry)
-    workers = {name: row for name in positions if (row := cluster.worker(name, entry.group))}
-    commit = replica_status.group_commit(positions)
+    rows = positions(cluster, entry)
+    workers = {name: row for name in rows if (row := cluster.worker(name, entry.group))}
+    commit = replica_status.group_commit(rows)
     waits = worker.waits if worker and entry.state == "ready" else []
     return GroupStatus(
         id=entry.group,
@@ -234,7 +234,7 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         reason=replica_status.why(cluster, entry),
         move=move_condition(cluster, entry),
         since=cluster.placement.since[entry.group] if cluster.placement else FIRST_CONFIG,
-        is_trimmed=any(row.base for row in positions.values()),
+        is_trimmed=any(row.base for row in rows.values()),
         loaded=[name for name, row in workers.items() if row.state in LOADED],
         checkpoints=[name for name, row in workers.items() if row.has_checkpoint],
     )

@@ -37,6 +37,7 @@ from connserver.cluster.messages.log import (
 from connserver.cluster.messages.nodes import (
     AlertRecord,
     ArchiveReplacement,
+    CheckResults,
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -122,6 +123,7 @@ __all__ = [
     "BarrierPassed",
     "Bound",
     "Cause",
+    "CheckResults",
     "Closing",
     "Committed",
     "Configuration",

@@ -18,6 +18,8 @@ from connserver.cluster.messages.routes import (
 )
 from connserver.cluster.states import (
     ArchiveStateName,
+    CpuStateName,
+    LogLimitName,
     NodeStateName,
     ReplicaStateName,
     ReportedAlertName,
@@ -108,6 +110,7 @@ class GroupPosition(Row):
     * `problem`: why the replica does not participate, or "".
     * `nodes`: the group's members in this view, as far as the replica knows.
     * `waits`: what blocks a move to other nodes, once the move has taken long.
+    * `full`: the limit that its log has reached, or "".
     """
 
     group: Number
@@ -122,6 +125,7 @@ class GroupPosition(Row):
     problem: Text
     nodes: Rows[Text] = field(default_factory=list)
     waits: Text = ""
+    full: Bounded[LogLimitName] = ""
 
 
 class WaitRecord(Row):
@@ -160,6 +164,7 @@ class WorkerRecord(Row):
     * `rejected`: the methods that it rejects for many players since its plugins changed.
     * `is_refilling`: the archive has lost ops that it had confirmed, and lacks them still.
     * `has_checkpoint`: see `connserver.storage.checkpoints`.
+    * `missing`: the groups whose primaries do not answer it.
     """
 
     group: Number
@@ -188,6 +193,7 @@ class WorkerRecord(Row):
     rejected: Rows[Text] = field(default_factory=list)
     is_refilling: bool = False
     has_checkpoint: bool = False
+    missing: Rows[Number] = field(default_factory=list)
 
 
 class AlertRecord(Row):
@@ -256,6 +262,20 @@ class NotifierReport(Row):
     notices: Rows[Notice]
 
 
+class CheckResults(Row):
+    """What a node has found by the tests of `gossip.routing.checks`.
+
+    * `reaches_storage`: whether it can read the archive, or None if that is not being tested.
+    * `blocked`: the group and node of each worker to which it cannot connect.
+    * `cpu`: "starved" if one of its workers is. While that is so elsewhere, "spare" or "busy" describes its
+      machine; "" offers no help.
+    """
+
+    reaches_storage: bool | None = None
+    blocked: Rows[tuple[Number, Text]] = field(default_factory=list)
+    cpu: Bounded[CpuStateName] = ""
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -270,6 +290,7 @@ class NodeRecord(Row):
     * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
     * `archive`: the newest replacement of the database that it knows.
     * `notifier`: the latest report of its host's notifier.
+    * `checks`: None in release 0.6.0.
     """
 
     node: str
@@ -294,6 +315,7 @@ class NodeRecord(Row):
     failed_steps: Rows[OperationRecord] = field(default_factory=list)
     archive: ArchiveReplacement | None = None
     notifier: NotifierReport | None = None
+    checks: CheckResults | None = None
 
 
 class GetRecords(Row, tag=61):

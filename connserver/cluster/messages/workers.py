@@ -107,6 +107,7 @@ class WorkerReport(Row, tag=32):
     rejected: Rows[str] = field(default_factory=list)
     is_refilling: bool = False
     has_checkpoint: bool = False
+    missing: Rows[Number] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------
