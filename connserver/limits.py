@@ -338,6 +338,8 @@ LOGIN_WAIT_S = 5
 """How long a login can wait for background functions. Clients then turn to another gateway anyway."""
 LOGIN_THREADS = 16
 """Threads of one worker for each background function that logins wait for, unless it names a queue."""
+MIN_HISTORY_BYTES = 16 << 20
+"""The change history is never trimmed to a smaller budget."""
 LOG_FILE_BYTES = 16 << 20
 """Size at which a process's log is rotated; one old file is kept."""
 BACKGROUND_JOBS = 1_024

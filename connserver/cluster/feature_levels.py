@@ -55,7 +55,8 @@ class FeatureLevel(IntEnum):
     in the history.
     """
     UPDATES = 9
-    """Migrations of types and arguments, discarded work, and prizes that wait for failed scores."""
+    """Migrations of types and arguments, discarded work, prizes that wait for failed scores, and the
+    segments of the history."""
 
 
 KNOWN: Final = max(FeatureLevel)

@@ -84,6 +84,8 @@ WarningAlertName = Literal[
     "node-log",
     "log-lines-lost",
     "disk-low",
+    "disk-filling",
+    "history-short",
     "memory-low",
     "clock-off",
     "copies-behind",

@@ -19,6 +19,7 @@ from connserver.config.ports import node_ports, ranges
 from connserver.config.positions import Where
 from connserver.config.reading import Problem
 from connserver.config.schema import JWT_SHARED, ClusterConfig, Endpoint, NodeConfig
+from connserver.limits import MIN_HISTORY_BYTES
 from connserver.util.addresses import is_loopback, is_wildcard
 
 MAX_NODES: Final = 64
@@ -55,6 +56,15 @@ def lacks_secret(config: ClusterConfig) -> bool:
 def has_password(dsn: str) -> bool:
     """Whether a DSN contains a password."""
     return _PASSWORD.search(dsn) is not None
+
+
+def _check_history_budget(config: ClusterConfig) -> Iterator[Problem]:
+    if 0 < config.storage.history_max_bytes < MIN_HISTORY_BYTES:
+        yield Problem(
+            ("storage", "history_max_bytes"),
+            f"history_max_bytes is in bytes, and must be 0 or at least {MIN_HISTORY_BYTES}; for 20 GB, write "
+            "20_000_000_000",
+        )
 
 
 def _check_node_count(config: ClusterConfig) -> Iterator[Problem]:
@@ -411,6 +421,7 @@ def _check_shared_storage(config: ClusterConfig) -> Iterator[Problem]:
 
 CHECKS: Final[tuple[tuple[str, Check], ...]] = (
     ("nodes", _check_node_count),
+    ("storage.history_max_bytes", _check_history_budget),
     ("nodes.name", _check_directory_names),
     ("nodes.name", _check_node_names),
     ("nodes.host cluster.insecure_network secrets.cluster_secret_file", _check_cluster_secret),

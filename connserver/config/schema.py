@@ -228,7 +228,8 @@ class StorageConfig:
 
     An empty `dsn` selects the embedded server. If `dsn_file` is set, `dsn` holds that file's content. The
     cluster disconnects after `idle_s` without changes (0: never). `history_days` is the retention of the
-    change history (0: disabled). `sql_views` maintains a view of each kind of object.
+    change history (0: disabled), and `history_max_bytes` its budget (0: none).
+    `sql_views` maintains a view of each kind of object.
     """
 
     dsn: str = field(default="", repr=False, metadata=STOPPED)
@@ -236,6 +237,7 @@ class StorageConfig:
     archive_interval_ms: Annotated[int, Range(10, 60_000)] = rolling(200)
     idle_s: Annotated[int, Range(0, 86_400)] = rolling(0)
     history_days: Annotated[int, Range(0, 3_650)] = rolling(0)
+    history_max_bytes: Annotated[int, Range(0, 1 << 50)] = rolling(0)
     sql_views: bool = rolling(False)
 
 

@@ -111,6 +111,19 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_handoffs_total": Metric("counter", "Times that this node handed a group over gracefully."),
     "connserver_log_bytes": Metric("gauge", "Size of the entries in the node's log."),
     "connserver_log_limit_bytes": Metric("gauge", "Size at which the log accepts no more (`wal_max_bytes`)."),
+    "connserver_disk_size_bytes": Metric("gauge", "Size of a disk that the host writes to.", ("path",)),
+    "connserver_disk_free_bytes": Metric("gauge", "Free space on the disk.", ("path",)),
+    "connserver_disk_used_bytes": Metric(
+        "gauge", "Size of the cluster's `database`, `wal`, `logs` or `backups` on the disk.", ("path", "use")
+    ),
+    "connserver_disk_left_seconds": Metric(
+        "gauge", "Time until the disk is full at the current rate, or +Inf.", ("path",)
+    ),
+    "connserver_database_bytes": Metric("gauge", "Size of the database, including the change history."),
+    "connserver_history_bytes": Metric("gauge", "Size of the change history."),
+    "connserver_history_limit_bytes": Metric("gauge", "Size beyond which the history is trimmed, or +Inf."),
+    "connserver_history_age_seconds": Metric("gauge", "Age of the oldest change in the history."),
+    "connserver_history_left_seconds": Metric("gauge", "Time until the history reaches its limit, or +Inf."),
     "connserver_alerts": Metric(
         "gauge",
         "Alerts that `cs-cluster status` shows, by what they are about.",

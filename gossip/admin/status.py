@@ -24,6 +24,7 @@ from connserver.cluster.admin_api.status import (
     TargetRoute,
     WaitStatus,
 )
+from connserver.cluster.disk_usage import usage_in
 from connserver.cluster.messages import (
     AlertRecord,
     GatewayReport,
@@ -63,6 +64,9 @@ def status(
     operations: Sequence[OperationRecord] = (),
 ) -> Status:
     """Build the full status."""
+    records = (cluster.current(name) for name, state in cluster.states.items() if state in LIVING)
+    hosts = [usage_in(record.storage) for record in records if record]
+    databases = (host.database for host in hosts if host.database)
     return Status(
         cluster=cluster.name,
         nodes=[_node(cluster, name) for name in cluster.states],
@@ -76,6 +80,9 @@ def status(
             (row.endpoint.removesuffix(CHECKING).strip() for row in cluster.processes if row.role == BACKUP),
             default="",
         ),
+        disks=[*{(disk.node, disk.path): disk for host in hosts for disk in host.disks}.values()],
+        # Only the host that has trimmed the history knows of that.
+        database=max(databases, key=lambda database: database.is_history_short, default=None),
         answered_by=cluster.node,
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,

@@ -70,6 +70,8 @@ def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
         "alerts",
         "operations",
         "last_backup",
+        "disks",
+        "database",
     }
     assert set(status["storage"]) == {"state", "lag_ops"}
     for part, keys in STATUS_KEYS.items():

@@ -19,6 +19,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.states import (
@@ -229,6 +230,8 @@ class StatusSummary(AdminRecord):
     operations: Sequence[OperationStatus] = fallback(())
     last_backup: str = fallback("")
     """When the newest verified scheduled backup was taken, in ISO 8601; "" if there is none."""
+    disks: Sequence[DiskUsage] = fallback(())
+    database: DatabaseUsage | None = fallback(None)
 
 
 class Status(StatusSummary, kw_only=True):

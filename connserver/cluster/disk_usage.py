@@ -1,0 +1,58 @@
+"""What a host's storage process measures, as it appears in `status`.
+
+It travels as the entry USAGE of the supervisor's `StorageState`, which earlier releases pass on unread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import Struct, ValidationError, convert
+
+USAGE: Final = "usage"
+
+
+class DiskUsage(Struct, frozen=True, kw_only=True):
+    """The file system of `path`, on the host whose first node is `node`."""
+
+    node: str
+    path: str
+    size_bytes: int
+    free_bytes: int
+    used_bytes: dict[str, int]
+    """By "database" (the embedded one, with the history), "wal", "logs" and "backups"."""
+    growth_bytes_per_day: int
+    """Including other programs' files, but not the history, which gives way."""
+    days_left: float | None
+    """None without lasting growth."""
+    is_filling: bool
+
+
+class DatabaseUsage(Struct, frozen=True, kw_only=True):
+    """The embedded or external database, and the change history in it."""
+
+    size_bytes: int
+    growth_bytes_per_day: int
+    history_bytes: int
+    history_limit_bytes: int | None
+    history_days: float
+    """The age of the oldest change."""
+    history_days_left: float | None
+    """Until the history reaches its limit; None if the whole retention fits."""
+    is_history_short: bool
+
+
+class HostUsage(Struct, frozen=True):
+    """One host's report. `database` is None until PostgreSQL has answered."""
+
+    disks: list[DiskUsage] = []
+    database: DatabaseUsage | None = None
+
+
+def usage_in(storage: Mapping[str, Any]) -> HostUsage:
+    """Return the report in a `StorageState`, or an empty one."""
+    try:
+        return convert(storage.get(USAGE, {}), HostUsage)
+    except ValidationError:
+        return HostUsage()
