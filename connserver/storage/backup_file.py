@@ -41,6 +41,7 @@ BATCH_BYTES: Final = 256 << 10
 """Rows are sent to PostgreSQL in batches of this size."""
 
 _COPY = re.compile(rb'COPY (\w+|"(?:[^"]|"")+")\.\w+ \((\w+(?:, \w+)*)\) FROM stdin;\r?\n')
+_SEGMENT = re.compile(rb" INDEX .* (history_\d+)_user_oid_action_idx ")
 _escape = re.compile(r"\\(.)")
 _END: Final = b"\\.\n"
 
@@ -155,10 +156,14 @@ def is_backup(path: Path, programs: Path) -> bool:
     rest may be damaged. StorageError if the file cannot be read."""
     if not has_signature(path):
         return False
-    command = [postgres.program(programs, "pg_restore"), "--list", f"--table={VERSION_TABLE}"]
-    with path.open("rb") as file:
-        listing = subprocess.run(command, stdin=file, capture_output=True, check=False).stdout
+    listing = _list_contents(path, programs, f"--table={VERSION_TABLE}")
     return any(line and not line.startswith(b";") for line in listing.splitlines())
+
+
+def _list_contents(path: Path, programs: Path, *options: str) -> bytes:
+    command = [postgres.program(programs, "pg_restore"), "--list", *options]
+    with path.open("rb") as file:
+        return subprocess.run(command, stdin=file, capture_output=True, check=False).stdout
 
 
 def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
@@ -193,6 +198,9 @@ def _tables(path: Path, programs: Path, name: str, namespace: str = "") -> Itera
     """The tables with this name, in one namespace or in all. StorageError if the file is damaged."""
     command = [postgres.program(programs, "pg_restore"), "--data-only", f"--table={name}"]
     command += [f"--schema={postgres.as_argument(namespace)}"] if namespace else []
+    if name == "history":  # its segments are read as further tables of that name
+        segments = _SEGMENT.findall(_list_contents(path, programs))
+        command += [f"--table={segment.decode()}" for segment in segments]
     with (
         tempfile.TemporaryFile() as errors,
         path.open("rb") as file,

@@ -13,6 +13,7 @@ from connserver.limits import PACKED_ROW_BYTES, PACKED_TABLE_ROWS
 from connserver.protocol.ids import from_bigint
 from connserver.runtime.memory_needs import GroupSize
 from connserver.storage.connection import BoundedConnection, Bounds
+from connserver.storage.history_segments import read_segments
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables
 from connserver.storage.world import NEWEST
@@ -102,6 +103,15 @@ def count_history(connection: BoundedConnection, older_than_days: int) -> int:
     if "history" not in own_tables(connection):
         return 0
     return int(connection.execute(COUNT_OLD_HISTORY, (older_than_days,)).fetchall()[0][0])
+
+
+def count_excess_history(connection: BoundedConnection, budget: int) -> int:
+    """Estimate how many history rows do not fit into this many bytes."""
+    size = sum(segment.size for segment in read_segments(connection))
+    if size <= budget:
+        return 0
+    ((rows,),) = connection.execute("SELECT count(*) FROM history")
+    return int(rows - rows * budget // size)
 
 
 def newest_images(connection: BoundedConnection, kind: str) -> Iterator[Image]:

@@ -12,6 +12,7 @@ from typing import Final
 from psycopg import sql
 
 from connserver.storage.connection import BoundedConnection
+from connserver.storage.history_segments import segment_names
 from connserver.storage.migrations import statements_between
 from connserver.storage.schema import VERSION_TABLE
 
@@ -34,3 +35,9 @@ def own_tables(connection: BoundedConnection) -> dict[str, str]:
     statements = statements_between("", version)
     names = [VERSION_TABLE, *(match[1] for match in map(CREATE_TABLE.match, statements) if match)]
     return {name: sql.Identifier(namespace, name).as_string(connection) for name in names if name in existing}
+
+
+def later_segments(connection: BoundedConnection, tables: dict[str, str]) -> list[str]:
+    """The quoted, schema-qualified tables that inherit from `history`, given the result of `own_tables`."""
+    names = segment_names(connection)[1:] if "history" in tables else []
+    return [tables["history"].removesuffix('"history"') + f'"{name}"' for name in names]

@@ -11,20 +11,24 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from math import inf
 from typing import Final, NamedTuple
 from uuid import UUID
+
+from psycopg.errors import LockNotAvailable
 
 from connserver.cluster.messages import Cause
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
 from connserver.protocol.ids import to_bigint
 from connserver.protocol.records import pack_record
 from connserver.storage.connection import BoundedConnection
+from connserver.storage.history_segments import HOLD_SEGMENTS, segment_names
 from partition.archive.outcomes import Write
 
 INSERT: Final = """
-INSERT INTO history
+INSERT INTO {}
 SELECT oid, op, number, %(round)s, action, depth, to_timestamp(at), user_oid, user_name, called, kind, schema,
     former, patch
 FROM unnest(%(oid)b::bigint[], %(op)b::bigint[], %(number)b::integer[], %(action)b::uuid[],
@@ -40,8 +44,8 @@ ON CONFLICT (group_id) DO UPDATE SET op = excluded.op,
         ELSE excluded.since END
 """
 EXPIRE: Final = """
-DELETE FROM history WHERE ctid = ANY(ARRAY(
-    SELECT ctid FROM history WHERE action < %s AND at < to_timestamp(%s) ORDER BY action LIMIT %s
+DELETE FROM ONLY {0} WHERE ctid = ANY(ARRAY(
+    SELECT ctid FROM ONLY {0} WHERE action < %s AND at < to_timestamp(%s) ORDER BY action LIMIT %s
 ))
 """
 EXPIRED_ROWS: Final = 2_000
@@ -76,8 +80,10 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
     rows = (row for op, causes in new for row in _rows(op, causes or []))
     for batch in _batches(rows):
         columns = zip(*batch, strict=True)
+        connection.execute(HOLD_SEGMENTS)
         connection.execute(
-            INSERT, {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))}
+            INSERT.format(segment_names(connection)[-1]),
+            {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))},
         )
     complete = all(causes is not None for _, causes in new)
     since: datetime | str = "now" if not complete else at if before else "-infinity"
@@ -149,5 +155,13 @@ class HistoryExpiry:
         days = max(self._days, self._cluster_days())
         until = row[0] - days * DAY_S
         first = UUID(int=int(until * 1000) << 80)
-        if connection.execute(EXPIRE, (first, until, EXPIRED_ROWS)).rowcount < EXPIRED_ROWS:
-            self._next = now + EXPIRY_INTERVAL_S if days else inf
+        # A segment is locked while it is divided, which can take minutes. The archiver must not wait.
+        with suppress(LockNotAvailable), connection.transaction():
+            self._next, remaining = now + EXPIRY_INTERVAL_S, EXPIRED_ROWS
+            connection.execute("LOCK TABLE history IN ROW EXCLUSIVE MODE NOWAIT")
+            for name in segment_names(connection):
+                remaining -= connection.execute(EXPIRE.format(name), (first, until, remaining)).rowcount
+            if not remaining:
+                self._next = now
+            elif not days:
+                self._next = inf

@@ -29,6 +29,7 @@ from connserver.cluster.messages import Image, Patch
 from connserver.protocol.ids import from_bigint, to_bigint
 from connserver.protocol.records import pack_record
 from connserver.storage.connection import BoundedConnection, Bounds, describe
+from connserver.storage.history_segments import REWRITE_LOCK, segment_names
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive.former_states import BLANK, StoredState, former_state, is_erased
 from partition.archive.redaction import REDACTED, StateRewriter, blanked
@@ -42,10 +43,8 @@ log = telemetry.get_logger(__name__)
 BOUNDS: Final = Bounds(
     statement_ms=120_000, idle_in_transaction_ms=60_000, transaction_ms=300_000, idle_ms=300_000
 )
-LOCK: Final = 0x6373_7075_7267_65
-"""The advisory lock that lets one purge run at a time, because two could rewrite the same rows."""
 SCAN_PAGES: Final = 2_000
-"""Table pages (16 MB) that one statement searches."""
+"""Table pages (16 MB) that one statement searches in each segment."""
 BATCH_ROWS: Final = 500
 """Rows per transaction. The archiver deletes expired rows, and must not wait long for their locks."""
 SLEEP_RATIO: Final = 4.0
@@ -58,6 +57,10 @@ SELECT action FROM unnest(%s::bytea[]) AS action WHERE EXISTS (
     WHERE kind IN ('cs.parcel', 'cs.call', 'cs.sweep', 'cs.job', 'cs.waiting')
         AND position(action IN data) > 0
 )
+"""
+COUNT_PAGES: Final = """
+SELECT max(pg_relation_size(to_regclass(name))) / current_setting('block_size')::int
+FROM unnest(%s::text[]) AS name
 """
 SCAN: Final = """
 SELECT oid, op, number, user_oid, action FROM history
@@ -87,9 +90,9 @@ UPDATE history SET kind = %s, schema = %s, former = %s, patch = %s
 WHERE (oid, op, number) = (%s, %s, %s) AND patch IS DISTINCT FROM ''
 """
 ANONYMIZE: Final = """
-UPDATE history SET user_oid = 0, user_name = %s WHERE ctid = ANY(ARRAY(
-    SELECT ctid FROM history WHERE oid = %s AND user_oid = ANY(%s) LIMIT %s
-))
+UPDATE history SET user_oid = 0, user_name = %s WHERE (oid, op, number) IN (
+    SELECT oid, op, number FROM history WHERE oid = %s AND user_oid = ANY(%s) LIMIT %s
+)
 """
 
 Position = tuple[int, int]
@@ -159,9 +162,7 @@ class HistoryPurge:
 
     def _scan(self) -> dict[int, Candidate]:
         """Find the candidates in one sequential scan, a range of pages at a time."""
-        row = self._connection.execute(
-            "SELECT pg_relation_size('history') / current_setting('block_size')::int"
-        ).fetchone()
+        row = self._connection.execute(COUNT_PAGES, (segment_names(self._connection),)).fetchone()
         assert row is not None
         # A patch contains only the bytes that differ, which can split a name, but then has half of it.
         names = [mark for user in self._users if user.is_distinctive for mark in user.marks()]
@@ -318,7 +319,7 @@ class Purger:
     def _purge(
         self, connection: BoundedConnection, users: Sequence[ErasedUser], kinds: KindNames
     ) -> tuple[list[ErasedUser], str]:
-        if connection.execute("SELECT pg_try_advisory_lock(%s)", (LOCK,)).fetchone() != (True,):
+        if connection.execute("SELECT pg_try_advisory_lock(%s)", (REWRITE_LOCK,)).fetchone() != (True,):
             return [], "another group is purging the history"
         ready = ready_to_purge(connection, users, self._active_users)
         if ready:

@@ -12,6 +12,7 @@ from connserver.admin.history.change import fields_of
 from connserver.parts import Accounts
 from connserver.parts.accounts.mail import CODE_PATTERN, address_key
 from connserver.protocol.ids import from_bigint, named_id
+from connserver.storage import history_segments
 from connserver.storage.connection import connect
 from connserver.testing import FakeMailer
 from partition.archive import purge
@@ -108,6 +109,8 @@ def test_a_purge_interrupted_at_every_step_rewrites_exactly_the_affected_states(
     with recorded_world(postgres, [game(undo)]) as world:
         clients = {user: world.login(user) for user in (name, *OTHERS)}
         for number in range(90):
+            if number in (1, 70):
+                history_segments._create(world._cluster.archive, number)
             user = dice.choices([name, *OTHERS], [1, 3, 3, 3])[0] if number != 88 else name
             text = "I live in Mill Lane" if user == name else f"post {number} " * 3
             clients[user].call("wall.post", wall="square", text=text)

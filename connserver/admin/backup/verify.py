@@ -63,7 +63,7 @@ def verify_backup(
             _add(tally, image, round_)
         show(f"reading {file.name}: the history")
         others = backup.tables(("partition_groups", *HISTORY_TABLES))
-        rows = {table.name: sum(1 for _ in table.rows) for table in others}
+        rows = Counter(table.name for table in others for _ in table.rows)
     with open_attachments(file) as attachments:
         if attachments is not None:
             attachments.verify(show)

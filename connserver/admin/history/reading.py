@@ -41,6 +41,7 @@ from connserver.protocol.ids import (
 from connserver.protocol.names import CONDUCT
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
 from connserver.storage.embedded import embedded_dsn
+from connserver.storage.history_segments import HOLD_SEGMENTS
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state
 from partition.archive.redaction import REDACTED
@@ -493,6 +494,7 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
         if consistent:
             _wait_for_common_moment(admin.clock, connection)
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        connection.execute(HOLD_SEGMENTS)
         yield HistoryReader(connection, storage.history_days, declarations, consistent=consistent)
 
 
