@@ -22,7 +22,7 @@ from connserver.errors import StorageError
 from connserver.protocol.ids import to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ranges import bigint_ranges
-from connserver.storage.tables import own_tables
+from connserver.storage.tables import later_segments, own_tables
 from connserver.storage.view_schemas import ViewSchemas
 from connserver.storage.world import go_back
 
@@ -192,7 +192,8 @@ def is_owned_by(connection: BoundedConnection, cluster_id: str) -> bool:
 def drop_tables(connection: BoundedConnection) -> None:
     """Remove all tables of the archive with its SQL views, and no others."""
     ViewSchemas.of(connection).drop(connection)
-    connection.execute(f"DROP TABLE {', '.join(own_tables(connection).values())}")
+    tables = own_tables(connection)
+    connection.execute(f"DROP TABLE {', '.join([*tables.values(), *later_segments(connection, tables)])}")
 
 
 def _watch_owner(

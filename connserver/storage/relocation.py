@@ -118,7 +118,7 @@ def _copy(
         target.execute(f"TRUNCATE {', '.join(targets[name] for name in tables)}")
         for name, table in tables.items():
             with (
-                source.cursor().copy(f"COPY {table} TO STDOUT (FORMAT binary)") as reader,
+                source.cursor().copy(f"COPY (TABLE {table}) TO STDOUT (FORMAT binary)") as reader,
                 target.cursor().copy(f"COPY {targets[name]} FROM STDIN (FORMAT binary)") as writer,
             ):
                 for data in reader:  # one row at a time

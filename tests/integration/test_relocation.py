@@ -19,7 +19,7 @@ pytestmark = pytest.mark.integration
 WRITE = "UPDATE partition_groups SET archived_op = archived_op + 1"
 CONTENT = (
     "SELECT id, (SELECT sum(archived_op) FROM partition_groups), (SELECT count(*) FROM history_groups), "
-    "(SELECT array_agg(objects ORDER BY oid)::text FROM objects) FROM cluster"
+    "(SELECT count(*) FROM history), (SELECT array_agg(objects ORDER BY oid)::text FROM objects) FROM cluster"
 )
 
 
@@ -42,6 +42,8 @@ def source(_postgres_server: str, postgres: str) -> Iterator[str]:
     ensure_schema(dsn, "world", 2)
     run(dsn, f"UPDATE cluster SET id = '00000000000000aa'; {WRITE}")
     run(dsn, "INSERT INTO history_groups VALUES (0, 1, now())")
+    run(dsn, "CREATE TABLE history_1 () INHERITS (history)")
+    run(dsn, "INSERT INTO history_1 VALUES (1, 1, 0, 0, gen_random_uuid(), 0, now(), 0, '', '', '', 0)")
     run(
         dsn,
         "INSERT INTO objects SELECT n, 'coin', 1, '\\x80' FROM generate_series(1, 9) n",

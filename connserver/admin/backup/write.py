@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -229,15 +229,20 @@ def dump_database(
         selection += [f"--exclude-table-data={tables[name]}" for name in HISTORY_TABLES if name in tables]
     password = parameters.pop("password", "")  # other users can see the arguments of a program
     arguments = ["-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)]
-    with subprocess.Popen(
-        [postgres.program(programs, "pg_dump"), *map(postgres.as_argument, arguments)],
-        env={**os.environ, **({"PGPASSWORD": postgres.as_argument(password)} if password else {})},
-        stdin=subprocess.DEVNULL,
-        stdout=stream,
-        stderr=subprocess.PIPE,
-        encoding="utf-8",
-        errors="replace",
-    ) as process:
+    with (
+        _holding_segments(dsn, tables if history else {}) as segments,
+        subprocess.Popen(
+            [postgres.program(programs, "pg_dump"), *map(postgres.as_argument, [*arguments, *segments])],
+            env={**os.environ, **({"PGPASSWORD": postgres.as_argument(password)} if password else {})},
+            stdin=subprocess.DEVNULL,
+            stdout=stream,
+            stderr=subprocess.PIPE,
+            encoding="utf-8",
+            errors="replace",
+        ) as process,
+        ExitStack() as stack,
+    ):
+        stack.callback(process.kill)  # if `on_progress` raises
         errors = None
         while errors is None:
             try:
@@ -246,3 +251,19 @@ def dump_database(
                 on_progress(os.fstat(stream.fileno()).st_size)
     if process.returncode:
         raise ClusterError(f"pg_dump failed: {errors.strip()}")
+
+
+@contextmanager
+def _holding_segments(dsn: str, tables: dict[str, str]) -> Iterator[list[str]]:
+    """Yield pg_dump's options for the segments of the history, if it is in `tables`, and keep them valid."""
+    from connserver.admin.backup.loading import BOUNDS
+    from connserver.storage.connection import connect, storage_errors
+    from connserver.storage.history_segments import HOLD_SEGMENTS
+    from connserver.storage.tables import later_segments
+
+    if "history" not in tables:
+        yield []
+        return
+    with connect(dsn, "backup", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
+        connection.execute(HOLD_SEGMENTS)
+        yield [f"--table={name}" for name in later_segments(connection, tables)]
