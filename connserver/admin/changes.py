@@ -30,7 +30,7 @@ def object_history(
         number, _ = resolve_object(retrying, oid)
         if moment is not None:
             return object_at(history, number, moment)
-        return change_list(*history.last_changes(number, limit))
+        return change_list(*history.last_changes(number, limit), history.start_of(history.groups))
 
 
 @operation("user.history", VIEWER, Effect.READS)
@@ -46,4 +46,4 @@ def user_history(
         oid = named_id("user", identify_user(retrying, user))
         if moment is not None:
             return object_at(history, oid, moment)
-        return change_list(*history.last_actions(oid, start, limit))
+        return change_list(*history.last_actions(oid, start, limit), history.start_of(history.groups))

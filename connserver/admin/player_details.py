@@ -95,13 +95,14 @@ def show_user(admin: Admin, user: Name) -> PlayerDetails:
 def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
     """List the changes of a player's last payments, from the history. Webhooks leave no other record."""
     from connserver.admin.history.reading import open_history
-    from connserver.admin.history.records import PaymentList, change_row
+    from connserver.admin.history.records import PaymentList, change_list
 
     if not active_config(admin.config).storage.history_days:
         return PaymentList([], more=False, is_recorded=False)
     with admin.retrying() as retrying, open_history(retrying) as history:
         changes, more = history.last_payments(named_id("user", identify_user(retrying, user)), limit)
-    return PaymentList([change_row(change) for change in changes], more, is_recorded=True)
+        listed = change_list(changes, more, history.start_of(history.groups))
+    return PaymentList(listed.changes, more, listed.complete_since, is_recorded=True)
 
 
 def _read_details(admin: Admin, player: User) -> PlayerDetails:

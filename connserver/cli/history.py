@@ -28,12 +28,15 @@ def print_history(history: ChangeList | StoredObject, *, as_json: bool) -> None:
         print_json(history, pretty=not as_json)
     elif as_json:
         print_json(history)
-    elif not history.changes:
-        echo("The history has no such change.")
     else:
-        print_changes(history.changes)
-        if history.more:
+        if history.changes:
+            print_changes(history.changes)
+        else:
+            echo("The history has no such change.")
+        if history.changes and history.more:
             echo("there are earlier changes; --limit shows more", err=True)
+        elif history.complete_since:
+            echo(f"the history begins at {readable_time(history.complete_since)} UTC", err=True)
 
 
 def print_changes(changes: Iterable[ChangeRow]) -> None:

@@ -56,9 +56,11 @@ class ChangeList(AdminRecord):
 
     changes: list[ChangeRow]
     more: bool
+    complete_since: str = ""
+    """The time since which the history has every change, in ISO 8601."""
 
 
-class PaymentList(ChangeList):
+class PaymentList(ChangeList, kw_only=True):
     """The changes that payments have made. `is_recorded` is false if the cluster keeps no history."""
 
     is_recorded: bool
@@ -117,9 +119,10 @@ def object_at(history: HistoryReader, oid: int, at: datetime) -> StoredObject:
     return StoredObject(format_oid(image.oid), image.kind, image.schema, fields or {}, name)
 
 
-def change_list(changes: Iterable[Change], more: bool) -> ChangeList:
-    """Describe a list of changes."""
-    return ChangeList([change_row(change) for change in changes], more)
+def change_list(changes: Iterable[Change], more: bool, start: datetime | None = None) -> ChangeList:
+    """Describe a list of changes in a history that is complete since `start`."""
+    since = f"{format_time(start)}Z".replace(" ", "T") if start else ""
+    return ChangeList([change_row(change) for change in changes], more, since)
 
 
 def change_row(change: Change) -> ChangeRow:

@@ -51,10 +51,11 @@ export class History extends Component {
     return html`
       <section aria-labelledby="history">
         <h2 id="history">History</h2>
-        <${Answer} operation=${operation} with=${{ ...args, limit }}>${({ changes, more }) => html`
+        <${Answer} operation=${operation} with=${{ ...args, limit }}>${({ changes, more, complete_since }) => html`
           ${changes.length
             ? html`<${Changes} caption="Changes, newest first" changes=${[...changes].reverse()} control=${may("undo.run") && undoLink} />`
-            : html`<p class="empty">No changes within the history's retention period.</p>`}
+            : html`<p class="empty">No changes in the history.</p>`}
+          ${!more && complete_since && html`<p class="hint">The history begins at ${formatTime(complete_since)}.</p>`}
           ${more && limit < MAX_LIMIT && html`
             <button type="button" onClick=${() => this.setState({ limit: Math.min(MAX_LIMIT, limit * 5) })}>Show earlier changes</button>`}
           ${more && limit >= MAX_LIMIT && html`<p class="hint">Showing the latest ${count(MAX_LIMIT, "change")}.</p>`}
