@@ -50,6 +50,10 @@ install_connserver() {
   [ ! -e "$environment/.complete-$(/usr/bin/python3 -V | grep -o '3\.[0-9]*' | head -n 1)" ] || return 0
   echo "Installing ConnServer into $environment"
   rm -rf "$environment"
+  if [ "$(df --output=avail -m "$home" | tail -n 1)" -lt 1024 ]; then
+    echo "The disk of $home has less than 1 GiB free, so a new environment could fill it; enlarge it, or delete files."
+    return 1
+  fi
   quietly /usr/bin/python3 -m venv "$environment" || return
   set -- "$upload"/connserver-*.whl
   {
@@ -64,7 +68,8 @@ install_connserver() {
 
 run_stage() {
   if [ "$stage" = prepare ]; then
-    install_packages "$@" && install_connserver || return
+    install_packages "$@" || { rm -rf "$upload"; return 1; }
+    install_connserver || { rm -rf "$upload" "$environment"; return 1; }
   fi
   "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload"
 }

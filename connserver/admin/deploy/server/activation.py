@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from contextlib import suppress
@@ -19,7 +18,6 @@ from connserver.admin.deploy.server.outcome import (
     job_alerts,
     report_outcome,
 )
-from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.admin.host.database import is_running
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.host.service import ACCOUNT, prepare_account, system_unit, unit_name
@@ -44,7 +42,6 @@ def activate(game: GameDirectory) -> bool:
         _update(game, new, unit)
     game.commit()
     _link_program(game.home, new.python)
-    _remove_other_environments(new.python, unit.python if unit else new.python)
     new.output("upgrade", "--finish", "--yes")
     return report_outcome(new, alerts_before, is_first=unit is None)
 
@@ -151,12 +148,3 @@ def _link_program(home: Path, python: Path) -> None:
         PROGRAM.unlink()
     with suppress(OSError):
         PROGRAM.symlink_to(python.with_name(PROGRAM.name))
-
-
-def _remove_other_environments(new: Path, previous: Path) -> None:
-    """After a change of the environment, keep only the new one and the previous one."""
-    kept = {new.parents[1], previous.parents[1]}
-    for environment in new.parents[2].iterdir() if len(kept) > 1 else ():
-        if environment not in kept:
-            (environment / COMPLETE).unlink(missing_ok=True)
-            shutil.rmtree(environment, ignore_errors=True)

@@ -8,13 +8,17 @@ import time
 from pathlib import Path
 from typing import Final
 
+import psutil
+
 from connserver import system
-from connserver.admin.deploy.layout import SETTINGS
+from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.host.deletions import deletions_at_start
+from connserver.admin.host.service import system_unit
 from connserver.config import load_cluster
 from connserver.config.load import load_for_other_host
+from connserver.config.service_unit import read_unit
 from connserver.errors import ClusterError
 
 COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
@@ -29,6 +33,8 @@ def prepare(game: GameDirectory) -> None:
         if other != game.upload and time.time() - other.stat().st_mtime > ABANDONED_S:
             shutil.rmtree(other, ignore_errors=True)
     game.stage()
+    unit = read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
+    remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)
     if not Path(sys.prefix, COMPLETE).exists():
         _complete_environment(game, commands)
@@ -39,6 +45,19 @@ def prepare(game: GameDirectory) -> None:
         deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
     if deletions and not game.manifest.allow_deletion:
         raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")
+
+
+def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> None:
+    """Before a change of the environment, keep only those of these two Pythons and of running processes.
+
+    Deployments that fail therefore leave only one behind.
+    """
+    commands = (process.info["cmdline"] for process in psutil.process_iter(["cmdline"]))
+    programs = [new, serving or new, *(Path(command[0]) for command in commands if command)]
+    for environment in folder.iterdir() if new != serving else ():
+        if not any(program.is_relative_to(environment) for program in programs):
+            (environment / COMPLETE).unlink(missing_ok=True)
+            shutil.rmtree(environment, ignore_errors=True)
 
 
 def _complete_environment(game: GameDirectory, commands: Commands) -> None:

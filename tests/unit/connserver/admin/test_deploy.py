@@ -19,6 +19,7 @@ from connserver.admin.deploy.layout import Manifest
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
 from connserver.admin.deploy.server import activation, convergence
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.preparation import remove_other_environments
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import MARKER
 from connserver.admin.deploy.wheel import build_wheel, installed_files
@@ -242,3 +243,10 @@ def test_an_undo_allows_harm_if_the_deployment_did_and_the_previous_release_know
         "plugin", "reload", "toys", folder, "--groups=all", *["--allow-harm"] * allow_harm
     )
     old.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", *flags * allow_harm)
+
+
+def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) -> None:
+    for name in ("serving", "failed", "failed again", "serving"):
+        (tmp_path / name).mkdir(exist_ok=True)
+        remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
+    assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
