@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import product
+from math import inf
 
 from connserver.cluster.admin_api.status import Alert
+from connserver.cluster.disk_usage import HostUsage, usage_in
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from connserver.cluster.states import LIVING
 from connserver.runtime.metrics import Sample
@@ -35,7 +37,8 @@ def cluster_samples(
     cluster: ClusterState, routes: Iterable[RouteEntry], alerts: Iterable[Alert]
 ) -> list[Sample]:
     """The cluster as this node knows it. `alerts`: rows of `status`."""
-    samples: list[Sample] = []
+    record = cluster.current(cluster.node)
+    samples = [*_usage_samples(usage_in(record.storage if record else {}))]
     for name, state in cluster.states.items():
         if name != cluster.node:
             samples.append(("connserver_node_alive", (name,), int(state in LIVING)))
@@ -54,6 +57,25 @@ def cluster_samples(
     for kind in dict.fromkeys([*product((CRITICAL, WARNING), ABOUT), *present]):
         samples.append(("connserver_alerts", kind, present[kind]))
     return samples + [("connserver_alert_info", labels, 1) for labels in dict.fromkeys(rows)]
+
+
+def _usage_samples(usage: HostUsage) -> Iterable[Sample]:
+    for disk in usage.disks:
+        yield "connserver_disk_size_bytes", (disk.path,), disk.size_bytes
+        yield "connserver_disk_free_bytes", (disk.path,), disk.free_bytes
+        yield "connserver_disk_left_seconds", (disk.path,), _seconds(disk.days_left)
+        for use, size in disk.used_bytes.items():
+            yield "connserver_disk_used_bytes", (disk.path, use), size
+    if database := usage.database:
+        yield "connserver_database_bytes", (), database.size_bytes
+        yield "connserver_history_bytes", (), database.history_bytes
+        yield "connserver_history_limit_bytes", (), database.history_limit_bytes or inf
+        yield "connserver_history_age_seconds", (), _seconds(database.history_days)
+        yield "connserver_history_left_seconds", (), _seconds(database.history_days_left)
+
+
+def _seconds(days: float | None) -> float:
+    return inf if days is None else days * 86_400
 
 
 def problem(cluster: ClusterState) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
@@ -36,12 +36,14 @@ from connserver.cluster.states import BACKUP, CERTIFICATES
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
 from connserver.supervisor.task_file import describe_failure
-from connserver.util.quantities import counted
+from connserver.util.quantities import counted, data_size
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
 WATCH_INTERVAL_S: Final = 1.0
+EMPTY_HISTORY_BYTES: Final = 100_000
+"""Empty tables have a few pages."""
 EXTERNAL_KILLS: Final = ("killed by SIGKILL", "killed by SIGTERM", "killed by another process")
 """Exits that are not caused by the process itself."""
 ALERT_STYLES: Final = {"critical": "bold red", "warning": "yellow"}
@@ -66,7 +68,7 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     different nodes can be up to a second old.
 
     With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts,
-    operations and last_backup. Adding --watch prints one JSON document per line.
+    operations, last_backup, disks and database. Adding --watch prints one JSON document per line.
 
     \b
     Examples:
@@ -125,6 +127,7 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
         *(_wait_line(group.id, wait) for group in status.groups for wait in group.waits),
         *([words(as_typed(f"last on this machine: {failure}"), style="yellow")] if failure else []),
         words(),
+        *map(words, _usage_lines(status)),
         _node_table(status.nodes),
         words(),
         _process_table(status.processes),
@@ -142,6 +145,31 @@ def _backup_lines(status: Status) -> list[str]:
     minutes = max(0, int(time.time() - datetime.fromisoformat(status.last_backup).timestamp()) // 60)
     age = counted(minutes, "minute") if minutes < 120 else counted(minutes // 60, "hour")
     return [f"last good backup {age} ago, at {status.last_backup}"]
+
+
+def _usage_lines(status: Status) -> Iterator[str]:
+    if database := status.database:
+        yield f"database {data_size(database.size_bytes)}{_growth(database.growth_bytes_per_day)}"
+        limit, days = database.history_limit_bytes, database.history_days_left
+        if database.history_days or database.history_bytes > EMPTY_HISTORY_BYTES:
+            budget = f"of at most {data_size(limit)}" if limit else "without a limit (history_max_bytes)"
+            reach = f"reaches back {database.history_days:g} days"
+            yield f"history {data_size(database.history_bytes)} {budget}, {reach}{_time_left(days)}"
+    for disk in status.disks:
+        free = f"{data_size(disk.free_bytes)} of {data_size(disk.size_bytes)} free"
+        yield f"disk of {disk.node}: {free}{_growth(disk.growth_bytes_per_day)}{_time_left(disk.days_left)}"
+        uses = ", ".join(f"{use} {data_size(size)}" for use, size in sorted(disk.used_bytes.items()))
+        yield f"  {disk.path}: {uses}"
+    if status.disks:
+        yield ""
+
+
+def _growth(bytes_per_day: int) -> str:
+    return f", growing by {data_size(bytes_per_day)} a day" if bytes_per_day else ""
+
+
+def _time_left(days: float | None) -> str:
+    return "" if days is None else f", full in {days:,.1f} days" if days else ", full"
 
 
 def _alert_line(alert: Alert) -> RenderableType:

@@ -11,6 +11,7 @@ from connserver.system import free_swap, memory_cgroup
 
 MIN_FREE_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
+MAX_RESERVED_BYTES: Final = 2 << 30
 DISK_FULL: Final = "no room on the disk of"
 """The start of the message with which a node reports that it cannot write its log."""
 
@@ -104,6 +105,21 @@ def disk_full_problem(folder: Path) -> str:
     if disk.total == 0 or disk.free >= MIN_FREE_BYTES:
         return ""
     return f"the disk of {folder} is full: free up space"
+
+
+def reserved_bytes(disk_bytes: int) -> int:
+    """The space that the change history leaves free on a disk, for write-ahead logs and deployments."""
+    return min(MAX_RESERVED_BYTES, disk_bytes // 4)
+
+
+def file_sizes(folder: Path, pattern: str = "*") -> list[int]:
+    """Return the sizes of the matching files, without those that are unreadable or vanish meanwhile."""
+    sizes = []
+    with suppress(OSError):
+        for file in folder.glob(pattern):
+            with suppress(OSError):
+                sizes.append(file.lstat().st_size)
+    return sizes
 
 
 def device_of(folder: Path) -> int:

@@ -137,6 +137,10 @@ class Lifeline:
         """Report the estimated bytes of a worker's objects, so that the supervisor can explain a shortage."""
         self._send_status({"needs": objects_memory})
 
+    def measured(self, usage: dict[str, Any]) -> None:
+        """Report the storage process's `HostUsage`."""
+        self._send_status({"usage": usage})
+
     def close(self) -> None:
         """Release signals and pipes; can be called twice."""
         if self._closed:

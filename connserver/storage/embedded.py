@@ -56,7 +56,6 @@ SETTINGS: Final = {
     # Small, because workers have the objects in memory; this database is written in batches and rarely read.
     "shared_buffers": "32MB",
     "max_connections": "200",  # archivers of the groups, workers that load, and operators
-    "max_wal_size": "256MB",
     "min_wal_size": "32MB",
     "jit": "off",  # statements are short, so compiling them costs more than it saves
     # No standby and no parallel queries: fewer processes, and no writes when idle.
@@ -348,7 +347,7 @@ class EmbeddedPostgres:
         assert self._programs is not None
         data = postgres.usable_path(self.state) / self._data.name
         command = [postgres.program(self._programs, "postgres"), "-D", str(data)]
-        for name, value in {**self.settings, **self._choose_address()}.items():
+        for name, value in {**_wal_limit(self.state), **self.settings, **self._choose_address()}.items():
             command += ["-c", f"{name}={value}"]
         self._process = self._spawn(command, death_signal="INT", folder=Path(data.anchor))
         self.exit_status = None
@@ -409,6 +408,12 @@ class EmbeddedPostgres:
             with contextlib.suppress(OSError):
                 lines += path.read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
         return "\n".join(lines)
+
+
+def _wal_limit(state: Path) -> dict[str, str]:
+    """Limit PostgreSQL's write-ahead log to 256 MB, or to a sixteenth of a small disk."""
+    share = shutil.disk_usage(state).total // 16 >> 20  # 0 if the file system does not tell
+    return {"max_wal_size": f"{max(32, min(256, share or 256))}MB"}
 
 
 def embedded_dsn(state_dir: Path) -> str:

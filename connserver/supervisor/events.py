@@ -47,6 +47,12 @@ class Waiting(Struct, frozen=True):
     code: str = ""
 
 
+class Measured(Struct, frozen=True):
+    """The storage process has reported a `HostUsage`. The shell only passes it on."""
+
+    usage: dict[str, object]
+
+
 class Needs(Struct, frozen=True):
     """A worker has estimated the bytes of memory that its objects need. Only the shell uses that."""
 

@@ -28,6 +28,7 @@ from connserver.supervisor.events import (
     BecameReady,
     Exited,
     Forked,
+    Measured,
     Needs,
     SupervisorEvent,
     Waiting,
@@ -57,10 +58,10 @@ _C_STACK = (
 FINISHING_ROLES: Final = ("gossip", STORAGE)
 """Roles that have files to close if the supervisor is killed, and that run no plugin which could hang."""
 
-OnEvent = Callable[[SupervisorEvent | Needs], None]
+OnEvent = Callable[[SupervisorEvent | Needs | Measured], None]
 
 
-def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | Needs | None:
+def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | Needs | Measured | None:
     """Convert a status line of a child to an event; None if it is invalid."""
     if not isinstance(status, dict):
         return None
@@ -70,6 +71,8 @@ def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | Needs | 
         return Waiting(name, pid, str(status["waiting"]), str(status.get("code", "")))
     if isinstance(status.get("needs"), int):
         return Needs(name, status["needs"])
+    if isinstance(status.get("usage"), dict):
+        return Measured(status["usage"])
     return None
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from connserver import telemetry
 from connserver.cluster.codec import decode, encode
+from connserver.cluster.disk_usage import USAGE
 from connserver.cluster.messages import GetRoutes, ProcessRecord, ProcessTable, RestartNode, Routes
 from connserver.cluster.states import ProcessStateName, StorageStateName
 from connserver.errors import WireError
@@ -73,6 +74,8 @@ class ProcessReporter:
         """Nodes that must restart for changed settings of this host."""
         self._host = socket.gethostname()
         self.low_disk = self.low_memory = ""
+        self.usage: dict[str, object] = {}
+        """The latest `HostUsage`, which the supervisor updates."""
         self._folder = locations.cluster_dir
         self._task = running_task(self._folder)
         self._context = sockets.context()
@@ -113,7 +116,7 @@ class ProcessReporter:
 
     def _send(self) -> None:
         records = self._records()
-        storage, outdated = storage_state(records), [*self.outdated]
+        storage, outdated = storage_state(records) | {USAGE: self.usage}, [*self.outdated]
         table = encode(
             ProcessTable(self._host, records, storage, self.low_disk, self.low_memory, outdated, self._task)
         )

@@ -32,6 +32,7 @@ from connserver.supervisor.events import (
     Exited,
     Forked,
     LogNote,
+    Measured,
     Needs,
     Replanned,
     RestartRequested,
@@ -139,6 +140,7 @@ class Supervisor:
         self._events: deque[SupervisorEvent] = deque()
         self._tasks: dict[str, Task] = {}
         self._shortages = MemoryShortages()
+        self._usage: dict[str, object] = {}
         self._busy = False
         self._timer: asyncio.TimerHandle | None = None
         self._rotation_timer: asyncio.TimerHandle | None = None
@@ -256,6 +258,7 @@ class Supervisor:
             self._on_placement,
             self._restart_node,
         )
+        self._reporter.usage = self._usage
         self._reporter.outdated = self._configs.outdated
 
     def _needed_schema(self) -> str:
@@ -335,10 +338,13 @@ class Supervisor:
             names.append(BACKUP)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
-    def _handle(self, event: SupervisorEvent | Needs) -> None:
+    def _handle(self, event: SupervisorEvent | Needs | Measured) -> None:
         """Pass an event to the tree and perform its effects. Events that the effects cause are queued."""
         if isinstance(event, Needs):
             self._shortages.estimated(event.name, event.objects_memory)
+            return
+        if isinstance(event, Measured):
+            self._usage.update(event.usage)
             return
         name = getattr(event, "name", "")
         if name in self._tasks or name not in self._tree:

@@ -18,13 +18,17 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Final
 
+from msgspec import to_builtins
+
 from connserver import telemetry
 from connserver.cluster.feature_levels import stored_feature_level
-from connserver.errors import StorageError
+from connserver.errors import ConfigError, StorageError
 from connserver.runtime.free_space import disk_full_problem
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.storage.embedded import EmbeddedPostgres, Stage
+from connserver.storage.history_files import MARKER, truncate_history
 from connserver.storage.lock import StateLock
+from connserver.supervisor import disk_watch
 from connserver.system.event_loop import new_standard_loop
 from connserver.util.backoff import Backoff
 
@@ -56,9 +60,11 @@ class StorageProcess:
         self._options = options
         self._stopped = asyncio.Event()
         self._lifeline = Lifeline(loop, options, self._on_stop)
+        self._disks = disk_watch.DiskWatch(options.config, options.locations)
 
     async def run(self) -> int:
         """Run until asked to stop (returns 0) or until the embedded server fails (returns 1)."""
+        _start_daemon_thread(self._watch_disks)
         try:
             if self._options.config.storage.dsn:
                 await self._watch_external(self._options.config.storage.dsn)
@@ -76,6 +82,15 @@ class StorageProcess:
     def _on_stop(self, reason: str) -> None:
         log.info("process.stopping", reason=reason)
         self._stopped.set()
+
+    def _watch_disks(self) -> None:
+        while True:
+            time.sleep(disk_watch.CHECK_INTERVAL_S)
+            try:
+                if usage := self._disks.check(time.time()):
+                    self._loop.call_soon_threadsafe(self._lifeline.measured, to_builtins(usage))
+            except (OSError, ConfigError) as error:
+                log.info("storage.not_measured", reason=str(error))
 
     # --- the embedded server --------------------------------------------------------------------
 
@@ -101,6 +116,8 @@ class StorageProcess:
                 while server.poll() in (Stage.INITDB, Stage.STARTING):
                     await self._pause(POLL_INTERVAL_S)
                 dsn = server.wait_ready()
+                if (server.state / MARKER).exists():
+                    await self._run_in_thread(lambda: truncate_history(server.state, server.dsn))
                 await self._ensure_schema(dsn)
                 return dsn
             except StorageError as error:
@@ -109,8 +126,8 @@ class StorageProcess:
                     raise
                 log.error("storage.disk_full", reason=str(error))
                 self._lifeline.waiting(
-                    f"PostgreSQL cannot start, because the disk of {server.state} is full: free up space. "
-                    "The start is retried automatically"
+                    f"PostgreSQL cannot start, because the disk of {server.state} is full: free up space, "
+                    "for example with `cs-cluster storage free`. The start is retried automatically"
                 )
                 server.stop(STOP_TIMEOUT_S)
                 await self._pause(CHECK_INTERVAL_S)
@@ -177,6 +194,7 @@ class StorageProcess:
         await self._run_in_thread(
             lambda: ensure_schema(dsn, cluster.name, cluster.partition_groups, self._report_waiting, level)
         )
+        self._disks.dsn = dsn
         if config.storage.dsn and config.replication.durability == "power":
             await self._run_in_thread(lambda: _warn_unless_durable(dsn))
         if not config.storage.sql_views:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from connserver.cluster.disk_usage import HostUsage, usage_in
 from connserver.cluster.messages import GroupPosition
 from connserver.cluster.messages.clocks import MAX_SKEW_S
 from gossip.alerts.registry import Alert
@@ -26,6 +27,7 @@ def local_alerts(
     node = membership.node
     yield from _workers(node, workers)
     yield from _host(node, reports, disk_problems, now)
+    yield from _growth(usage_in(reports.storage))
     yield from _gateways(node, reports)
     yield from _logs(node, positions, disk_problems)
 
@@ -50,6 +52,23 @@ def _host(
         yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
     if reports.low_memory:
         yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
+
+
+def _growth(usage: HostUsage) -> Iterable[Alert]:
+    for disk in usage.disks:
+        if disk.is_filling:
+            text = (
+                f"The disk of {disk.path} will be full within days at its current rate, and the game then "
+                "stops. `cs-cluster status` shows what uses it. Enlarge the disk, or delete files."
+            )
+            yield Alert("disk-filling", f"node:{disk.node}", text)
+    if usage.database and usage.database.is_history_short:
+        text = (
+            "The change history lacks room for `history_days`. Its oldest changes are deleted early, now or "
+            "within days, and then cannot be undone; `cs-cluster status` shows how far back it reaches. "
+            "Enlarge the disk, raise `history_max_bytes` if it is set, or lower `history_days`."
+        )
+        yield Alert("history-short", "storage", text)
 
 
 def clock_alerts(clocks: Clocks, now: float) -> Iterable[Alert]:

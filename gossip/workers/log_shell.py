@@ -74,7 +74,7 @@ WAKE_SUBMITS = 20
 detection."""
 MAKE_ROOM = (
     "this node accepts no new entries, and its groups are served elsewhere or reject writes as overloaded. "
-    "Free up space; the node then resumes automatically"
+    "Free up space, for example with `cs-cluster storage free`; the node then resumes automatically"
 )
 
 log = telemetry.get_logger(__name__)

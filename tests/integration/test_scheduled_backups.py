@@ -12,9 +12,11 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from connserver.admin.backup import scheduled
+from connserver.admin.backup import scheduled, write
 from connserver.admin.backup.scheduled import BackupJob
+from connserver.admin.host import full_disk
 from connserver.config import BackupConfig, Locations, Overrides, load_cluster
+from connserver.errors import ClusterError
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.ports import free_port
 
@@ -89,6 +91,32 @@ def test_a_bad_backup_never_replaces_a_good_one(cluster, tmp_path, monkeypatch, 
     assert days(tmp_path / "local") == ["04"]
     job.run(NOON + DAY_S + 60, retry_now=False)
     assert (job.problem, days(tmp_path / "local")) == ("", ["05"])
+
+
+def test_a_backup_that_outgrows_the_disk_is_abandoned(cluster, tmp_path, monkeypatch):
+    job, write_backup = new_job(cluster, tmp_path), scheduled.write_backup
+
+    def write_without_room(*arguments, **options):
+        monkeypatch.setattr(scheduled, "SPARE_BYTES", 1 << 60)
+        return write_backup(*arguments, **options)
+
+    monkeypatch.setattr(scheduled, "write_backup", write_without_room)
+    monkeypatch.setattr(write, "POLL_INTERVAL_S", 1e-6)
+    job.run(NOON, retry_now=False)
+    assert "free some space" in job.problem and not [*(tmp_path / "local").iterdir()]
+
+
+def test_freeing_a_disk_keeps_the_newest_intact_backup(cluster, tmp_path, monkeypatch):
+    job = new_job(cluster, tmp_path)
+    for day in range(3):
+        job.run(NOON + day * DAY_S, retry_now=False)
+    max((tmp_path / "local").iterdir()).write_bytes(b"damaged")
+    monkeypatch.setattr(full_disk, "lacks_room", lambda folder: True)
+    monkeypatch.setattr(full_disk, "device_of", lambda folder: 1)
+    with pytest.raises(ClusterError, match="still nearly full"):
+        for remedy in full_disk.remedies(job._config):
+            remedy.delete()
+    assert days(tmp_path / "local") == ["05", "06"]
 
 
 def test_a_failed_copy_is_completed_later_without_another_backup(cluster, tmp_path):

@@ -13,7 +13,9 @@ from typing import Any
 from gossip.alerts.registry import SEVERITIES
 from tests.support import shared
 
-QUICK_SUITE = frozenset({"group-moving", "operation-blocked", "sql-stale", "storage-behind"})
+QUICK_SUITE = frozenset(
+    {"disk-filling", "history-short", "group-moving", "operation-blocked", "sql-stale", "storage-behind"}
+)
 """Alerts that the quick suite raises, on simulated nodes. The slow suite raises all others."""
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -42,13 +43,16 @@ log = telemetry.get_logger(__name__)
 
 
 class _Unattended:
-    """Discards the progress of a backup."""
+    """Calls `check` instead of showing the progress of a backup."""
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        self._check = check
 
     def say(self, line: str) -> None:
         pass
 
     def show(self, text: str) -> None:
-        pass
+        self._check()
 
 
 class BackupJob:
@@ -160,7 +164,8 @@ class BackupJob:
 
     def _write_and_verify(self, file: Path) -> None:
         with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
-            write_backup(admin, str(file), progress=_Unattended())
+            # The backup may be the first, or much larger than the previous one.
+            write_backup(admin, str(file), progress=_Unattended(lambda: self._require_space(0)))
         contents = self._verify(file)
         if contents.damaged:  # it would push out the backups that can repair them
             raise ClusterError(

@@ -29,7 +29,7 @@ COUNT_TIMEOUT_MS: Final = 15_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retention:
-    """A setting that says how long data is kept.
+    """A setting that says how long, or how much, data is kept.
 
     `count` returns how many items are older than a value of the setting. `effect` describes what happens to
     them, with `{}` for their number and `noun`. `unlimited` is the value that keeps them forever, if any.
@@ -70,6 +70,12 @@ def _count_history(connection: BoundedConnection, days: float) -> int:
     return count_history(connection, int(days))
 
 
+def _count_excess_history(connection: BoundedConnection, budget: float) -> int:
+    from connserver.storage.counts import count_excess_history
+
+    return count_excess_history(connection, int(budget))
+
+
 def _count_dependent_views(connection: BoundedConnection, _: float) -> int:
     from connserver.storage.view_schemas import ViewSchemas
 
@@ -103,6 +109,13 @@ RETENTIONS: Final = (
         noun="row",
         effect="deletes {} of the change history, which backups do not contain by default",
         count=_count_history,
+    ),
+    Retention(
+        setting="storage.history_max_bytes",
+        noun="row",
+        effect="deletes the oldest change history: about {}, and more if there is no room to copy the rest",
+        count=_count_excess_history,
+        unlimited=0,
     ),
     Retention(
         setting="storage.sql_views",

@@ -185,7 +185,8 @@ def full_disks(config: ClusterConfig) -> str:
         raise ClusterError(f"{full}, or choose another directory with --state-dir")
     return full and (
         f"Warning: {full}. Until then nodes without space serve no groups, an embedded PostgreSQL does not "
-        "start, and log lines are lost. All of them resume automatically."
+        "start, and log lines are lost. All of them resume automatically. "
+        "`cs-cluster storage free` makes room."
     )
 
 

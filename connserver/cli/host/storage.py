@@ -1,4 +1,4 @@
-"""`cs-cluster storage move`: moves the archive out of the embedded PostgreSQL."""
+"""`cs-cluster storage`: moves the archive out of the embedded PostgreSQL, and frees a full disk."""
 
 from __future__ import annotations
 
@@ -65,6 +65,33 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
         echo(f"This copies the archive to {check_move(cluster, dsn)}, and then restarts the nodes.")
         confirm("Players stay logged in. Move it now?", yes=yes)
         move_archive(cluster, dsn=dsn, dsn_file=dsn_file, progress=progress)
+
+
+@storage_command.command("free")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.pass_context
+def free(context: click.Context, yes: bool) -> None:
+    """Make room on this machine's full disk, even if PostgreSQL cannot start.
+
+    Until there is room, it deletes the rotated log files, then the whole change history of the embedded
+    PostgreSQL, and then the oldest scheduled backups. It asks before each step. The game data and the newest
+    intact backup stay. A running cluster resumes by itself.
+
+    \b
+    Example:
+      cs-cluster storage free
+    """
+    from connserver.admin.host.database import is_running
+    from connserver.admin.host.full_disk import remedies
+    from connserver.config.active_settings import active_config
+
+    config, outcome = active_config(load(context)), "Nothing was deleted."
+    for remedy in remedies(config):
+        confirm(f"Delete {remedy.description}?", yes=yes)
+        remedy.delete()
+        echo(f"Deleted {remedy.description}.")
+        outcome = "The cluster resumes by itself." if is_running(config) else "Start the cluster again."
+    echo(f"The disk has room. {outcome}")
 
 
 def _read_dsn(file: Path) -> str:

@@ -5,12 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec import to_builtins
 
+from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage, HostUsage
 from connserver.cluster.messages import OperationRecord, ProcessRecord, ProcessTable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
 from gossip.alerts.registry import AFTER_S, EXPECTED_S, ActiveAlerts, Alert
+from gossip.metrics import cluster_samples
 from gossip.workers.replication import LogProblem
 from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, serving
@@ -78,6 +81,29 @@ def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None
             mesh.local(name, b"supervisor:1", table)
         mesh.run(2.0)
     assert names(mesh) == [("disk-low", "node:n2"), ("memory-low", "node:n2")]
+
+
+def test_a_hosts_forecast_reaches_status_alerts_and_metrics(mesh: Mesh) -> None:
+    sizes = {"size_bytes": 9, "growth_bytes_per_day": 2}
+    disk = DiskUsage(
+        node="n2", path="/data", free_bytes=4, used_bytes={"wal": 1}, days_left=2.0, is_filling=True, **sizes
+    )
+    database = DatabaseUsage(
+        history_bytes=3,
+        history_limit_bytes=3,
+        history_days=1.0,
+        history_days_left=0.0,
+        is_history_short=True,
+        **sizes,
+    )
+    storage = {"state": "ok", "usage": to_builtins(HostUsage([disk], database))}
+    for name in ("n2", "n3"):
+        mesh.local(name, b"supervisor:1", ProcessTable("host", [], storage))
+    mesh.run(2.0)
+    assert sorted(names(mesh)) == [("disk-filling", "node:n2"), ("history-short", "storage")]
+    assert mesh.result("n1", "status").items() >= storage["usage"].items()
+    samples = cluster_samples(mesh.hosts["n2"].machine.admin_answers.cluster, [], [])
+    assert ("connserver_disk_left_seconds", ("/data",), 172_800) in samples
 
 
 def test_a_worker_that_lacks_memory_stays_an_alert_while_it_is_retried(mesh: Mesh) -> None:

@@ -1,0 +1,110 @@
+"""Makes room on a full disk by deleting what the game can run without. The cluster may be running or not."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from connserver.admin.backup.series import Series
+from connserver.admin.backup.verify import verify_backup
+from connserver.admin.host.database import existing_database
+from connserver.admin.host.stored_state import stored_cluster_id
+from connserver.admin.polling import attempts
+from connserver.config import ClusterConfig, Locations
+from connserver.errors import ClusterError, ConnServerError, StorageError
+from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, reserved_bytes
+from connserver.storage.history_files import MARKER, discard_history_files, history_files, truncate_history
+from connserver.util.accounts import acting_as
+from connserver.util.quantities import data_size
+
+START_BYTES: Final = 3 * MIN_FREE_BYTES
+"""With less free space, PostgreSQL may be unable to start, or to commit a truncation."""
+START_TIMEOUT_S: Final = 120.0
+
+
+class Remedy(NamedTuple):
+    """Something that can be deleted."""
+
+    description: str
+    delete: Callable[[], None]
+
+
+def lacks_room(folder: Path) -> bool:
+    """Whether the disk of this directory is too full for the cluster to keep running."""
+    disk = shutil.disk_usage(folder)
+    return disk.free < reserved_bytes(disk.total) // 4
+
+
+def remedies(config: ClusterConfig) -> Iterator[Remedy]:
+    """Yield what to delete, least valuable first, for as long as its disk lacks room.
+
+    Raises ClusterError if that was not enough.
+    """
+    locations = Locations(config)
+    storage, logs = locations.storage_dir, locations.log_dir
+    needed = [locations.cluster_dir, storage, *(locations.node_dir(node.name) for node in config.host_nodes)]
+    files = [file for file in logs.glob("*.log.1") if file.name != "operators.log.1"]  # not the audit log
+    if files and lacks_room(logs):
+        yield Remedy(f"the rotated log files ({_size(files)})", partial(_delete, locations, files))
+    yield from _history(config)
+    if device_of(locations.backup_dir) in map(device_of, filter(lacks_room, needed)):
+        for file in filter(lacks_room, _older_backups(config)):
+            yield Remedy(f"the backup {file.name} ({_size([file])})", partial(_delete, locations, [file]))
+        yield from _history(config)
+    if full := next(filter(lacks_room, needed), None):
+        raise ClusterError(
+            f"the disk of {full} is still nearly full, and the cluster needs its remaining files; enlarge "
+            "the disk, or delete files of other programs"
+        )
+
+
+def _history(config: ClusterConfig) -> Iterator[Remedy]:
+    """Yield the history if its space is needed and lets PostgreSQL start, or its deletion was interrupted."""
+    state = Locations(config).storage_dir
+    size = 0 if config.storage.dsn else sum(file.stat().st_size for file in history_files(state))
+    is_useful = size and lacks_room(state) and size + shutil.disk_usage(state).free >= START_BYTES
+    if is_useful or (state / MARKER).exists():
+        yield Remedy("the whole change history", partial(_delete_history, config))
+
+
+def _size(files: list[Path]) -> str:
+    return data_size(sum(file.stat().st_size for file in files))
+
+
+def _delete(locations: Locations, files: list[Path]) -> None:
+    with acting_as(locations.owner):
+        for file in files:
+            file.unlink(missing_ok=True)
+
+
+def _delete_history(config: ClusterConfig) -> None:
+    locations = Locations(config)
+    state, failure = locations.storage_dir, ""
+    if shutil.disk_usage(state).free < START_BYTES:
+        with acting_as(locations.owner):
+            discard_history_files(state)
+    with existing_database(config) as dsn:
+        for _ in attempts(time, START_TIMEOUT_S, 0.2):  # a running supervisor retries the start
+            try:
+                return truncate_history(state, dsn)
+            except StorageError as error:
+                failure = str(error)
+    raise ClusterError(f"{failure}; see `cs-cluster logs --process storage`, and repeat this command")
+
+
+def _older_backups(config: ClusterConfig) -> list[Path]:
+    """Return the scheduled backups before the newest one that is intact, oldest first."""
+    locations = Locations(config)
+    series = Series(config.cluster.name, config.host_nodes[0].name, stored_cluster_id(config))
+    names = {file.name for file in locations.backup_dir.glob("*")}
+    while latest := series.latest(names, time.time()):
+        with suppress(ConnServerError, OSError):
+            verify_backup(locations.backup_dir / latest, series.cluster, storage_dir=locations.storage_dir)
+            return [locations.backup_dir / name for name in series.expired(names, latest, keep=1)]
+        names.remove(latest)
+    return []

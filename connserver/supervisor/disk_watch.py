@@ -1,0 +1,186 @@
+"""Measures a host's disks and the database, forecasts when they fill, and keeps the history in its budget.
+
+It runs in a thread of the storage process, which sees the embedded server's disk and needs no worker.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections import Counter
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from connserver import telemetry
+from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage, HostUsage
+from connserver.cluster.feature_levels import FeatureLevel, stored_feature_level
+from connserver.config import ClusterConfig, Locations
+from connserver.config.active_settings import active_config
+from connserver.errors import StorageError
+from connserver.limits import MIN_HISTORY_BYTES
+from connserver.runtime.free_space import MAX_RESERVED_BYTES, device_of, file_sizes, reserved_bytes
+from connserver.supervisor.growth import Growth
+from connserver.util.files import replace_file
+
+if TYPE_CHECKING:
+    from connserver.storage.connection import BoundedConnection
+
+FILE: Final = "growth.json"
+CHECK_INTERVAL_S: Final = 3.0
+REPORT_INTERVAL_S: Final = 60.0
+RAISED_BUDGET: Final = 1.5
+"""A budget that has grown by this factor since the history was trimmed ends the alert."""
+DAY_S: Final = 86_400
+
+log = telemetry.get_logger(__name__)
+
+
+class Trends(msgspec.Struct):
+    """The content of FILE. `disks` is by directory, and excludes the history, which gives way."""
+
+    disks: dict[str, Growth] = {}
+    database: Growth = msgspec.field(default_factory=Growth)
+    history: Growth = msgspec.field(default_factory=Growth)
+    trimmed_before: float = 0.0
+    """The Unix time at which the history began after it last lost rows."""
+    trimmed_to: float = 0.0
+
+
+class DiskWatch:
+    """`dsn` is set once the database has its tables."""
+
+    def __init__(self, config: ClusterConfig, locations: Locations) -> None:
+        self.dsn = ""
+        self._config = config
+        self._locations = locations
+        self._nodes = [locations.cluster_dir / node.name for node in config.host_nodes]
+        self._database: DatabaseUsage | None = None
+        self._wal_bytes: int | None = None
+        self._reported_at = -inf
+        self._trends = Trends()
+        with suppress(OSError, msgspec.DecodeError):
+            self._trends = msgspec.json.decode((locations.cluster_dir / FILE).read_bytes(), type=Trends)
+
+    def check(self, now: float) -> HostUsage | None:
+        """Trim the history if necessary, and return a report if one is due. Blocks, and may raise OSError."""
+        before, self._wal_bytes = self._wal_bytes, sum(sum(file_sizes(node / "log")) for node in self._nodes)
+        # A host whose nodes write nothing may have outdated settings, and must not wake an idle server.
+        is_active = before not in (None, self._wal_bytes)
+        is_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S
+        if not (is_active or is_due or self._database is None):
+            return None
+        self._config, known = active_config(self._config), self._database
+        storage = self._config.storage
+        is_wanted = is_due or storage.history_days or known is None
+        if self.dsn and is_wanted and (is_active or not (storage.dsn and storage.idle_s)):
+            try:
+                self._check_database(now, may_trim=is_active or not storage.dsn)
+            except StorageError as error:  # other alerts report an outage
+                log.info("storage.not_measured", reason=str(error))
+        if not is_due and _warning(known) == _warning(self._database):
+            return None
+        self._reported_at, usage = now, HostUsage(self._measure_disks(now), self._database)
+        with suppress(OSError):  # the disk may be full
+            text = msgspec.json.encode(self._trends).decode()
+            replace_file(self._locations.cluster_dir / FILE, text, sync=False)
+        return usage
+
+    def _check_database(self, now: float, *, may_trim: bool) -> None:
+        from connserver.storage.connection import connect, storage_errors
+        from connserver.storage.history_segments import BOUNDS, read_segments
+
+        trends, days = self._trends, self._config.storage.history_days
+        with connect(self.dsn, "disk", BOUNDS) as connection, storage_errors(self.dsn):
+            budget, room = self._budget(sum(each.size for each in read_segments(connection)))
+            is_trimmed = may_trim and self._is_own(connection) and self._trim(connection, budget, room)
+            segments = read_segments(connection)
+            ((size,),) = connection.execute("SELECT pg_database_size(current_database())")
+        history = sum(each.size for each in segments)
+        reach = min(days, max(0.0, *(each.age_days or 0 for each in segments)))
+        if is_trimmed:
+            log.warning("history.trimmed", bytes=history, days=round(reach, 2))
+            trends.trimmed_before, trends.trimmed_to = now - reach * DAY_S, budget
+        trends.database.add(size, now)
+        trends.history.add(history, now)
+        # A history stops growing once it covers the retention.
+        will_fit = history + trends.history.per_day * (days - reach) <= budget
+        days_left = trends.history.forecast(None if will_fit else budget - history)
+        has_gap = now - trends.trimmed_before < days * DAY_S and budget < RAISED_BUDGET * trends.trimmed_to
+        is_short = bool(days) and (has_gap or history > budget)
+        self._database = DatabaseUsage(
+            size_bytes=size,
+            growth_bytes_per_day=trends.database.per_day,
+            history_bytes=history,
+            history_limit_bytes=None if budget == inf else int(budget),
+            history_days=round(reach, 2),
+            history_days_left=0.0 if is_short else days_left,
+            is_history_short=is_short or trends.history.is_warning,
+        )
+
+    def _budget(self, history_bytes: int) -> tuple[float, float]:
+        """Return the bytes that the history may have, and those that trimming it may use temporarily."""
+        budget = self._config.storage.history_max_bytes or inf
+        room = max(MAX_RESERVED_BYTES, budget / 4)  # a guess, for a disk that cannot be seen
+        if not self._config.storage.dsn:
+            folder, backups = self._locations.storage_dir, Locations(self._config).backup_dir
+            disk = shutil.disk_usage(folder)
+            if disk.total:  # 0 if the file system does not tell
+                sizes, reserve = file_sizes(backups, "*.backup"), reserved_bytes(disk.total)
+                next_backup = max(sizes) if sizes and device_of(backups) == device_of(folder) else 0
+                budget = min(budget, history_bytes + disk.free - reserve - next_backup)
+                room = disk.free - reserve / 2
+        return max(budget, MIN_HISTORY_BYTES), room
+
+    def _is_own(self, connection: BoundedConnection) -> bool:
+        """Whether the archive is this cluster's, whose id `gossip.placement.node_folder` stores."""
+        with suppress(OSError, ValueError, KeyError):
+            own = json.loads((self._nodes[0] / "placement").read_bytes().partition(b"\n")[0])["id"]
+            return connection.execute("SELECT id FROM cluster").fetchone() == (own,)
+        return not self._config.storage.dsn
+
+    def _trim(self, connection: BoundedConnection, budget: float, room: float) -> bool:
+        """Return whether rows were lost."""
+        from connserver.storage.history_segments import clear_history, read_segments, trim_history
+
+        if (stored_feature_level(self._nodes) or 0) >= FeatureLevel.UPDATES:
+            return trim_history(connection, budget, self._config.storage.history_days, room)
+        # Without segments it can only go as a whole, so that is the last resort.
+        if is_urgent := room < 0 and read_segments(connection)[0].size > budget:
+            clear_history(connection)
+        return is_urgent
+
+    def _measure_disks(self, now: float) -> list[DiskUsage]:
+        locations = Locations(self._config)
+        folders = [(node / "log", "wal") for node in self._nodes]
+        folders += [(locations.log_dir, "logs"), (locations.backup_dir, "backups")]
+        folders += [] if self._config.storage.dsn else [(locations.storage_dir, "database")]
+        disks = {device_of(locations.cluster_dir): (locations.cluster_dir, Counter[str]())}
+        for folder, use in folders:
+            with suppress(OSError):  # it does not exist yet, or its own process reports the problem
+                _, sizes = disks.setdefault(folder.stat().st_dev, (folder, Counter()))
+                sizes[use] += sum(file_sizes(folder, "**/*" if use == "database" else "*"))
+        return [self._forecast(folder, sizes, now) for folder, sizes in disks.values()]
+
+    def _forecast(self, folder: Path, sizes: Counter[str], now: float) -> DiskUsage:
+        disk, growth = shutil.disk_usage(folder), self._trends.disks.setdefault(str(folder), Growth())
+        history = self._database.history_bytes if self._database and "database" in sizes else 0
+        growth.add(disk.used - history, now)
+        days_left = growth.forecast(disk.free + history)
+        return DiskUsage(
+            node=self._nodes[0].name,
+            path=str(folder),
+            size_bytes=disk.total,
+            free_bytes=disk.free,
+            used_bytes=dict(sizes),
+            growth_bytes_per_day=growth.per_day,
+            days_left=days_left,
+            is_filling=growth.is_warning,
+        )
+
+
+def _warning(database: DatabaseUsage | None) -> bool | None:
+    return None if database is None else database.is_history_short
