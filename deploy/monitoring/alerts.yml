@@ -68,7 +68,7 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "PostgreSQL: {{ $labels.name }}"
-          description: "The cluster keeps serving while the write-ahead logs grow, up to `wal_max_bytes`. Fix PostgreSQL; `cs-cluster status` shows its error message."
+          description: "The cluster keeps serving while the write-ahead logs grow, up to `wal_max_bytes`. Fix PostgreSQL; `cs-cluster status` shows its error message. For `history-short`, give the history more room instead."
 
       - alert: ConnServerClients
         expr: max by (cluster, severity, name) (connserver_alert_info{about="clients"})

@@ -19,6 +19,8 @@ POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
 NO_ANSWER: Final = "no gossip process on this host is responding"
+FORECAST_ALERTS: Final[tuple[AlertName, ...]] = ("disk-filling", "history-short")
+"""A new release or a lower budget can raise these, although the restart has succeeded."""
 WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "settings-differ",
     "settings-wait",
@@ -88,7 +90,8 @@ def why_not_recovered(before: Status, now: Status, node: str) -> str:
     new_alerts = (
         alert.text
         for alert in now.alerts
-        if alert.name not in WAITING_ALERTS and (alert.name, alert.about) not in old_alerts
+        if alert.name not in (*WAITING_ALERTS, *FORECAST_ALERTS)
+        and (alert.name, alert.about) not in old_alerts
     )
     replays = (
         each.waits or "it is catching up"

@@ -38,7 +38,7 @@ const RecentPayments = ({ user, hasPaid }) => html`
     ${changes.length > 0
       ? html`<${Changes} caption="Payments, newest first" changes=${[...changes].reverse()} />`
       : html`<p class="empty">${hasPaid && "This player has paid. "}${isRecorded
-        ? "No payments within the history's retention period."
+        ? "No payments as far back as the history reaches."
         : html`To list each payment, set <code>history_days</code> under [storage].`}</p>`}
     ${more && html`<p class="hint">Showing the latest ${MAX_PAYMENTS} payments.</p>`}`}<//>`;
 

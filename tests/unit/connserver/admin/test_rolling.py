@@ -53,6 +53,11 @@ def test_a_new_alert_is_an_error_but_an_old_one_is_not(host: Host) -> None:
         restart(host, "n2")
 
 
+def test_a_forecast_does_not_fail_a_restart(host: Host) -> None:
+    host.on_restart = lambda node: host.alerts.append(Alert("", "warning", "cut", "storage", "history-short"))
+    restart(host, "n1")
+
+
 def test_an_alert_that_the_new_primary_reports_late_is_not_new(host: Host) -> None:
     parked = [Alert("", "warning", "calls are parked", "group:0", "calls-parked")]
     host.group_alerts = {"n1": parked}
