@@ -46,9 +46,9 @@ from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.incidents import IncidentHandler, no_incidents
+from gossip.admin.last_copies import unarchived_groups
 from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
-from gossip.alerts.last_copies import unarchived_groups
 from gossip.alerts.local import clock_alerts, local_alerts
 from gossip.bootstrap import NodePlacement
 from gossip.cluster_view import ClusterView, place_of

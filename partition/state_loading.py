@@ -26,6 +26,7 @@ from connserver.errors import AwaitingSplit, StorageError, WireError
 from connserver.storage.checkpoints import DAMAGE, Checkpoint
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import channels, sockets
+from connserver.util.files import rename_file
 from partition.archive.sql import Snapshot, open_snapshot
 from partition.main_thread import run_in_main_thread
 from partition.objects.bulk_load import BulkLoad
@@ -183,7 +184,7 @@ class StateLoader:
             log.error("checkpoint.unreadable", file=str(checkpoint.path), reason=str(error))
             if isinstance(error, DAMAGE):  # it must no longer count as a copy
                 with suppress(OSError):
-                    checkpoint.path.rename(checkpoint.path.with_suffix(".damaged"))
+                    rename_file(checkpoint.path, f"{checkpoint.path.name}.damaged")
             return None
         log.warning("worker.loaded_from_checkpoint", op=checkpoint.op, objects=len(store))
         return LoadedState(store, checkpoint.op, checkpoint.era, archived=0)

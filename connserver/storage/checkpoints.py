@@ -22,7 +22,7 @@ from connserver import system
 from connserver.cluster.messages import Image
 from connserver.protocol.records import pack_record
 from connserver.runtime.free_space import MIN_FREE_BYTES
-from connserver.util.files import make_directory, replacing
+from connserver.util.files import make_directory, rename_file, replacing
 
 FOLDER: Final = "checkpoints"
 LENGTH_BYTES: Final = 4
@@ -82,4 +82,4 @@ def carry_into_era(node_dir: Path, group: int, old_era: int, era: int, head: int
     """Keep a checkpoint valid in an era that continues this node's log, which ends at op `head`."""
     for checkpoint in stored_checkpoints(node_dir, group):
         if checkpoint.era == old_era and checkpoint.op <= head:
-            checkpoint.path.rename(checkpoint._replace(era=era).path)
+            rename_file(checkpoint.path, checkpoint._replace(era=era).path.name)

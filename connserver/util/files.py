@@ -85,6 +85,13 @@ def replace_file(path: Path, text: str, *, owner: Owner | None = None, sync: boo
         stream.write(text.encode(errors="surrogateescape"))
 
 
+def rename_file(path: Path, name: str) -> None:
+    """Durably give a file another name in its directory."""
+    with _directory(path.parent) as directory:
+        directory.replace(path.name, name)
+        directory.sync()
+
+
 def open_file(path: str | Path, flags: int, *, owner: Owner | None = None) -> int:
     """Like `os.open`, and usable as the `opener` of `open`. Only its owner can read a new file."""
     path = Path(path) if flags & os.O_EXCL else resolve(Path(path))

@@ -17,7 +17,6 @@ from connserver.cluster.states import (
     LogLimitName,
 )
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
-from gossip.alerts.last_copies import last_copy_alerts
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import ClusterState
@@ -46,7 +45,6 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
     """Alerts that follow from the cluster's state."""
     alerts = [*_nodes(cluster), *_processes(cluster), *_storage(cluster), *_plugins(cluster)]
     alerts += [*_memory(cluster), *_damaged_objects(cluster), *_behind(cluster)]
-    alerts += last_copy_alerts(cluster, routes)
     if cluster.is_isolated:
         return [_isolation(cluster), *alerts]
     alerts += _sql_views(cluster)

@@ -20,8 +20,8 @@ from connserver.cluster.admin_api.topology import (
 )
 from connserver.cluster.messages import GetSettings, Heartbeat, RestartNode, RouteEntry, Settings, SettingsUse
 from connserver.config.differences import listed
+from gossip.admin.last_copies import confirms_restart
 from gossip.admin.replica_commands import Archive
-from gossip.alerts.last_copies import confirms_restart
 from gossip.alerts.registry import Alert
 from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs

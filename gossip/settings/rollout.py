@@ -32,7 +32,7 @@ from connserver.cluster.admin_api.status import (
 from connserver.cluster.messages import Heartbeat, NodeRecord, OperationRecord, RouteEntry
 from connserver.cluster.states import LIVING, RestartPhaseName
 from connserver.runtime.process import ENTRY_MODULES
-from gossip.alerts.last_copies import restart_risk
+from gossip.admin.last_copies import restart_risk
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY
 from gossip.settings.replay import Replays

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
 
 from connserver.cluster.messages import Image, Role
 from connserver.storage import checkpoints
-from connserver.storage.checkpoints import DAMAGE, Checkpoint, carry_into_era, stored_checkpoints
-from partition import state_loading
+from connserver.storage.checkpoints import DAMAGE, Checkpoint, carry_into_era
 from partition.checkpointer import DELAY_S, RETRY_S, Checkpointer
-from tests.unit.partition.test_state_loading import Sources, down, state
 
 IMAGES = [Image(1 << 20 | number, "player", 1, b"\x81\xa4gold" + bytes([number])) for number in range(50)]
 
@@ -79,29 +76,3 @@ def test_every_truncation_is_noticed(tmp_path):
         checkpoint.path.write_bytes(content[:size])
         with pytest.raises(DAMAGE):
             [*checkpoint.read()]
-
-
-def load(folder, archive, needed):
-    async def run():
-        sources = Sources(archive, [None] * 9, needed)
-        sources._checkpoints = lambda: stored_checkpoints(folder, 0)
-        return await sources.load()
-
-    return asyncio.run(run())
-
-
-@pytest.mark.parametrize("archive", [down, lambda: state(0)], ids=["down", "empty"])
-def test_a_worker_loads_its_checkpoint_without_an_archive_and_a_primary(tmp_path, archive):
-    Checkpoint(tmp_path, 0, 1, 50).write([IMAGES])
-    loaded = load(tmp_path, [archive], (1, 40))
-    assert (loaded.op, loaded.archived) == (50, 0)
-    assert sorted(loaded.store.snapshot(), key=lambda image: image.oid) == IMAGES
-
-
-def test_a_damaged_checkpoint_is_set_aside(tmp_path, monkeypatch):
-    monkeypatch.setattr(state_loading, "RETRY_S", 0.0)
-    checkpoint = Checkpoint(tmp_path, 0, 1, 50)
-    checkpoint.write([IMAGES])
-    checkpoint.path.write_bytes(checkpoint.path.read_bytes()[:-3])
-    assert load(tmp_path, [down, lambda: state(45)], (1, 40)).op == 45
-    assert not stored_checkpoints(tmp_path) and checkpoint.path.with_suffix(".damaged").exists()

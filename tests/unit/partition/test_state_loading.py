@@ -12,6 +12,7 @@ import pytest
 
 from connserver.cluster.messages import Image
 from connserver.errors import StorageError
+from connserver.storage.checkpoints import Checkpoint, stored_checkpoints
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import sockets
 from partition import state_loading
@@ -200,3 +201,31 @@ def test_a_new_cluster_and_an_incomplete_log_wait_for_the_archive(
         assert waiting.told == ["it belongs to another cluster"] * 2 and not waiting.is_foreign
 
     asyncio.run(run())
+
+
+IMAGES = [Image(1 << 20, "player", 1, b"\x80")]
+
+
+def load(folder, archive, needed):
+    async def run():
+        sources = Sources(archive, [None] * 9, needed)
+        sources._checkpoints = lambda: stored_checkpoints(folder, 0)
+        return await sources.load()
+
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("archive", [down, lambda: state(0)], ids=["down", "empty"])
+def test_a_worker_loads_its_checkpoint_without_an_archive_and_a_primary(tmp_path, archive):
+    Checkpoint(tmp_path, 0, 1, 50).write([IMAGES])
+    loaded = load(tmp_path, [archive], (1, 40))
+    assert (loaded.op, loaded.archived) == (50, 0)
+    assert sorted(loaded.store.snapshot(), key=lambda image: image.oid) == IMAGES
+
+
+def test_a_damaged_checkpoint_is_set_aside(tmp_path):
+    checkpoint = Checkpoint(tmp_path, 0, 1, 50)
+    checkpoint.write([IMAGES])
+    checkpoint.path.write_bytes(checkpoint.path.read_bytes()[:-3])
+    assert load(tmp_path, [down, lambda: state(45)], (1, 40)).op == 45
+    assert not stored_checkpoints(tmp_path) and checkpoint.path.with_suffix(".damaged").exists()

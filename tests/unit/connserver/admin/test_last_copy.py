@@ -15,7 +15,7 @@ from connserver.cluster.messages import ArchiveReplacement, RestartNode, WorkerR
 from connserver.config import ClusterConfig, LocalConfig
 from connserver.errors import ClusterError
 from connserver.storage.replacement import external_dsn, replacement_file, store_replacement
-from gossip.alerts.last_copies import last_copy_alerts
+from gossip.admin.last_copies import last_copy_alerts
 from gossip.effects import SendLocal
 from gossip.routing.table import table
 from gossip.settings.change import SettingsChange
