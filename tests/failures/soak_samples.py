@@ -51,7 +51,7 @@ def _files(node: Node) -> dict[str, int]:
         with suppress(FileNotFoundError):
             size = path.lstat().st_size
             totals["files"] += 1
-            if path.parent.name == "log":
+            if ".log" in path.suffixes:
                 totals["largest log"] = max(totals["largest log"], size)
             elif path.name != "up.err":  # the test's copy of the supervisor's output
                 totals["write-ahead log" if path.suffix == ".wal" else "disk space"] += size
