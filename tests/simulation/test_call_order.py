@@ -95,7 +95,8 @@ def run(seed, steps=600):
     for serial in range(steps):
         sender, to = random.choice(players), format_oid(random.choice(players).oid)
         if (dice := random.random()) < 0.5:
-            TIMEOUTS[serial] = random.choice((1, 1, 1, 2, HANDLER_RETRIES)) if random.random() < 0.06 else 0
+            most = HANDLER_RETRIES - 1  # the circuit breaker can fail one more attempt
+            TIMEOUTS[serial] = random.choice((1, 1, 1, 2, most)) if random.random() < 0.06 else 0
             sender.ask("mail.send", to=to, serial=serial)
         elif dice < 0.7:
             sender.ask("mail.lend", to=to)
