@@ -26,6 +26,8 @@ CPU_SAMPLES = 6
 STARVED_SHARE = 0.75
 """A worker is starved if it is kept from running for this share of the time. Time in which it computes or
 blocks does not count, because its plugins would do the same on any node."""
+RECOVERED_SHARE = 0.5
+"""It remains starved down to this share, so that noise in the samples does not postpone a handoff."""
 SPARE_CORES = 0.5
 """The idle CPU that a machine needs to relieve a starved worker."""
 
@@ -127,13 +129,13 @@ class Checks:
         }
         last = _CpuSample(now, self._probes.idle_cpu_s(), {pid: self._probes.cpu_wait(pid) for pid in groups})
         self._samples.append(last)
-        first, self.starved = self._samples[0], {}
+        first, before, self.starved = self._samples[0], self.starved, {}
         for pid, group in groups.items():
             waits = [sample.waits[pid] for sample in self._samples if pid in sample.waits]
             if len(waits) == CPU_SAMPLES:
                 waiting = (waits[-1][0] - waits[0][0]) / (now - first.at)
                 suspended = sum(is_suspended for _, is_suspended in waits) / CPU_SAMPLES
-                if waiting + suspended >= STARVED_SHARE:
+                if waiting + suspended >= (RECOVERED_SHARE if group in before else STARVED_SHARE):
                     self.starved[group] = suspended > waiting
         if self.starved:
             return "starved"

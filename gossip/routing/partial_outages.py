@@ -41,7 +41,7 @@ BACKOFF_RESET_S = 60.0
 WORSE_FOR_S = 8.0
 """How long a backup's node must be better than the primary's. When a fault begins or ends for all nodes,
 their tests show it several seconds apart."""
-DRAIN_ATTEMPTS = 8
+DRAIN_ATTEMPTS = 15
 """A starved worker drains slowly. Its handoff is repeated this often without a pause, which extends it."""
 STARVED_MEMORY_S = 600.0
 """A node that has given up a starved primary takes no other until no worker has been starved for this long.

@@ -223,3 +223,12 @@ def test_a_node_of_an_earlier_release_is_not_presumed_to_be_better() -> None:
     record.update = lambda new, now: update(replace(new, checks=None), now)
     cluster.set("n1", has_storage=False)
     assert cluster.play() == ["n3", "n2"]
+
+
+@pytest.mark.slow
+def test_a_short_relief_does_not_postpone_the_handoff() -> None:
+    cluster = Cluster()
+    for is_suspended, seconds in ((True, 8), (False, 2), (True, 6)):
+        cluster.set("n1", is_suspended=is_suspended)
+        cluster.play(seconds)
+    assert cluster.handoffs == 1
