@@ -391,8 +391,8 @@ class ArchiveMachine:
             return
         self._recovered()
         if row.era > self.era or row.view > self.view:
-            self.active = False
-            self._deposed = True
+            # If `demote` came during this write, no later call would end the state "deposed".
+            self.active, self._deposed = False, self.active
             self.reports.append(Deposed(row.view, row.era))
         elif row.archived_op < self.archived:
             self._go_back(row.archived_op)
