@@ -51,9 +51,9 @@ def discard_history_files(state: Path) -> None:
     system.sync_directory(state)
     for file in history_files(state):
         with open(file, "r+b", opener=open_file) as stream:
-            size = stream.seek(0, os.SEEK_END)
-            stream.truncate(0)
-            stream.truncate(size)
+            if (status := os.fstat(stream.fileno())).st_nlink == 1:  # a hard link could name any file
+                stream.truncate(0)
+                stream.truncate(status.st_size)
 
 
 def truncate_history(state: Path, dsn: str) -> None:

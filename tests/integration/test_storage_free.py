@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from connserver.admin.host import full_disk
 from connserver.client import SyncClient
 from connserver.storage.history_files import MARKER, discard_history_files
 from tests.integration.bad_disk import fill
@@ -91,3 +92,11 @@ def test_the_next_start_completes_an_interrupted_deletion(cluster: Cluster) -> N
     discard_history_files(cluster.folder / "state/test/storage")
     check_data(cluster)
     assert not (cluster.folder / "state/test/storage" / MARKER).exists()
+
+
+def test_files_that_crash_recovery_fills_again_are_discarded_again(tmp_path, monkeypatch):
+    calls = []
+    monkeypatch.setattr(full_disk, "START_BYTES", 1 << 60)
+    monkeypatch.setattr(full_disk, "discard_history_files", calls.append)
+    with full_disk._discarding_history(tmp_path):
+        wait_for("a second call", lambda: len(calls) > 1)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shutil
+import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -18,6 +19,7 @@ from connserver.admin.polling import attempts
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError, StorageError
 from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, reserved_bytes
+from connserver.storage.connection import Bounds, connect
 from connserver.storage.history_files import MARKER, discard_history_files, history_files, truncate_history
 from connserver.util.accounts import acting_as
 from connserver.util.quantities import data_size
@@ -25,6 +27,7 @@ from connserver.util.quantities import data_size
 START_BYTES: Final = 3 * MIN_FREE_BYTES
 """With less free space, PostgreSQL may be unable to start, or to commit a truncation."""
 START_TIMEOUT_S: Final = 120.0
+POLL_INTERVAL_S: Final = 0.05
 
 
 class Remedy(NamedTuple):
@@ -82,18 +85,40 @@ def _delete(locations: Locations, files: list[Path]) -> None:
             file.unlink(missing_ok=True)
 
 
+@contextmanager
+def _discarding_history(state: Path) -> Iterator[None]:
+    """Discard the history's files whenever space runs out, because crash recovery writes to them again."""
+    done = threading.Event()
+
+    def discard() -> None:
+        with suppress(FileNotFoundError):  # the storage process has truncated the history
+            if shutil.disk_usage(state).free < START_BYTES:
+                discard_history_files(state)
+
+    def repeat() -> None:
+        while not done.wait(POLL_INTERVAL_S):
+            discard()
+
+    discard()
+    (thread := threading.Thread(target=repeat)).start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
 def _delete_history(config: ClusterConfig) -> None:
-    locations = Locations(config)
-    state, failure = locations.storage_dir, ""
-    if shutil.disk_usage(state).free < START_BYTES:
-        with acting_as(locations.owner):
-            discard_history_files(state)
-    with existing_database(config) as dsn:
-        for _ in attempts(time, START_TIMEOUT_S, 0.2):  # a running supervisor retries the start
-            try:
+    state, failure = Locations(config).storage_dir, ""
+    for _ in attempts(time, START_TIMEOUT_S, POLL_INTERVAL_S):  # a running supervisor retries the start
+        try:
+            with ExitStack() as stack:
+                with _discarding_history(state):
+                    dsn = stack.enter_context(existing_database(config))
+                    connect(dsn, "history", Bounds()).close()
                 return truncate_history(state, dsn)
-            except StorageError as error:
-                failure = str(error)
+        except StorageError as error:
+            failure = str(error)
     raise ClusterError(f"{failure}; see `cs-cluster logs --process storage`, and repeat this command")
 
 
