@@ -56,6 +56,7 @@ class NodeConfigs:
         self._file = ControlFile(self._folder / FILE)
         self._pending: dict[str, ClusterConfig] = {}
         self._refusal = ""
+        self._is_unwritten = False
         self._untested: set[str] = set()
         """Nodes whose gossip process has not yet become ready with its new settings."""
 
@@ -70,17 +71,21 @@ class NodeConfigs:
         return self._nodes.get(node, self.host)
 
     def write(self) -> None:
-        """Record the nodes' settings. A failure is only logged: it disables just `cs-cluster apply`."""
+        """Record the nodes' settings. A failure disables only `apply` and `upgrade`; `reload` retries."""
+        self._is_unwritten = False
         try:
             write_settings(self._folder, {**self._nodes, **self._pending}, self._refusal)
         except OSError as error:
             log.warning("settings.not_written", reason=str(error))
+            self._is_unwritten = True
             system.remove_file(self._folder / FILE, missing_ok=True)
         self._file.has_changed()
 
     def reload(self) -> bool:
         """Reload the file if a command has replaced it, and return whether `outdated` changed."""
         self._read_pending()
+        if self._is_unwritten:
+            self.write()
         before, self._announced = self._announced, self.outdated
         return self.outdated != before
 

@@ -284,3 +284,14 @@ def test_commands_learn_of_refused_settings_and_can_repeat_them(host: Host, conf
     (host.folder / "dsn").write_text("host=db")
     write_settings(host.folder, moved)
     assert configs.reload() and configs.adopt_pending("n1") and not read_refusal(host.folder)
+
+
+def test_settings_that_a_full_disk_refused_are_written_later(host, configs, monkeypatch):
+    def refuse(*arguments):
+        raise OSError("No space left on device")
+
+    with monkeypatch.context() as full:
+        full.setattr("connserver.supervisor.node_settings.write_settings", refuse)
+        configs.write()
+    configs.reload()
+    assert read_settings(host.folder).keys() == {*NODES}
