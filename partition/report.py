@@ -68,6 +68,7 @@ def report(
         backlogs=backlogs(primary.group) if primary else [],
         rejected=primary.group.rejections.broken_methods() if primary else [],
         is_refilling=bool(primary and archive and backup and archive.archived_op < backup.archived),
+        snapshot_op=primary.snapshot_op if primary else 0,
         has_checkpoint=state.checkpointer.is_saved,
         missing=active.delivery.missing if active else [],
         full_mb=full_mb,

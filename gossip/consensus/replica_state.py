@@ -244,6 +244,7 @@ class ReplicaState:
         self.heartbeat_due = False
         self.ack_due = False
         self.disk_full = False
+        self.snapshot_op = 0  # the worker can take a snapshot once this op has committed
         self.idle_until = float("-inf")  # ticks before this time are skipped
         self.worker_op: int | None = None  # the worker has, or was delivered, entries up to here
         self.worker_state_op = 0  # its state includes this op, and worker_op if that is higher

@@ -174,7 +174,9 @@ class WorkerSide(ReplicaState):
             # Rule 10: a draining worker's entries are accepted even with a full disk. The handoff cannot
             # finish without them, and the backups commit them.
             return ""
-        if self.rejects_entries or self.host.payload_bytes > self.host.timing.log_bytes:
+        # A full log can be trimmed only after a snapshot has reached an archive that has lost data.
+        is_full = self.host.payload_bytes > self.host.timing.log_bytes and first_op > self.snapshot_op
+        if self.rejects_entries or is_full:
             return OVERLOADED
         return ""
 

@@ -199,6 +199,8 @@ class Replication:
             raise ValueError("its sender is not the attached worker of the group")
         if isinstance(message, WorkerReport):
             self._changed(worker.report(message))
+            if replica := self.host.replicas.get(group):
+                replica.snapshot_op = message.snapshot_op
             if message.is_loading:
                 self._detach_loading(worker, now)
             if message.clock is not None and self.workers.clocks is not None:

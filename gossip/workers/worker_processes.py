@@ -25,7 +25,9 @@ DOWN: Final[frozenset[ProcessStateName]] = frozenset({"stopped", "failed", "back
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
 REPORTED_FIELDS = tuple(
-    name for name in WorkerReport.__struct_fields__ if name not in ("group", "is_loading", "clock")
+    name
+    for name in WorkerReport.__struct_fields__
+    if name not in ("group", "is_loading", "clock", "snapshot_op")
 )
 """The fields that are copied from a `WorkerReport` to the fields of the same names in a `WorkerRecord`."""
 

@@ -552,6 +552,11 @@ class Primary:
         if self.queue.all_committed:
             self._pass_snapshots(self.queue.commit)
 
+    @property
+    def snapshot_op(self) -> int:
+        """The op whose commit the latest snapshot awaits, or 0."""
+        return self._snapshots[-1][0] if self._snapshots else 0
+
     def _pass_snapshots(self, released: int) -> None:
         """Called between the archiving of two entries, as the archiver needs the state of exactly that op."""
         while self._snapshots and self._snapshots[0][0] <= released:

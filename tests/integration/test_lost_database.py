@@ -10,6 +10,7 @@ import pytest
 
 from connserver.client import SyncClient
 from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClientError
 from tests.failures.database import Database
 from tests.support.cluster import PATIENT, new_cluster, wait_for
 
@@ -37,7 +38,7 @@ def alerts(cluster):
 
 
 def succeed(cluster, *words):
-    done = cluster.cli(*words, timeout_s=200)
+    done = cluster.cli(*words, timeout_s=90)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -46,7 +47,7 @@ def succeed(cluster, *words):
 def played_game(nodes):
     """Yield a cluster, its database and a spare one. The log of a group from a split is never complete."""
     plugins = [Path(__file__).with_name("counter")]
-    more = f"{PATIENT}wal_kept_bytes = 0\n[auth]\nallow_anonymous = true\n"
+    more = f"{PATIENT}wal_kept_bytes = 0\nwal_max_bytes = {16 << 20}\n[auth]\nallow_anonymous = true\n"
     with (
         new_cluster(nodes=nodes, groups=1, plugins=plugins, more=more, database=False) as cluster,
         closing(Database(cluster.folder / "old")) as old,
@@ -96,6 +97,19 @@ def test_the_only_copy_in_memory_is_not_stopped_and_reaches_a_new_database():
         succeed(cluster, "down")
         cluster.kill()
         assert play(cluster.up()) == {3}
+
+
+def test_a_full_log_does_not_prevent_the_refill():
+    with played_game(nodes=1) as (cluster, old, new):
+        old.kill()
+        with closing(SyncClient(f"127.0.0.1:{cluster.ports[0]}", user="filler", timeout_s=10)) as filler:
+            with pytest.raises((ClientError, TimeoutError)):
+                for _ in range(1_000):
+                    filler.call("counter.tell", text="x" * 60_000)
+            wait_for("the alert", lambda: "log-full" in alerts(cluster))
+        succeed(cluster, "storage", "move", new.dsn, "--yes")
+        wait_for("no alert", lambda: not alerts(cluster))
+        assert play(cluster) == {3}
 
 
 def test_one_surviving_disk_is_enough_for_a_recovery():

@@ -76,6 +76,7 @@ def cluster_status(**fields: object) -> Status:
         storage=StorageStatus(state="ok", lag_ops=0, error=""),
         alerts=[],
         operations=[],
+        disks=[],
         answered_by="n1",
     )
     return replace(status, **fields)

@@ -79,7 +79,7 @@ def wait_until_refilled(admin: Admin, dsn: str, progress: Progress) -> None:
             if (group := status.groups[missing[0]]).state == "unavailable":
                 yield Waiting(f"group {group.id} is not served", FAILURE_TIMEOUT_S)
             elif status.storage.state == "down":
-                yield Waiting("some nodes do not reach the new database yet", FAILURE_TIMEOUT_S, missing)
+                yield Waiting("some groups cannot write to it yet", FAILURE_TIMEOUT_S, missing)
             else:
                 yield Waiting()
 

@@ -109,6 +109,11 @@ def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
             ("storage", "history_days"),
             "there is no change history, so an exploit cannot be undone; set history_days under [storage]",
         )
+    elif config.storage.dsn and not config.storage.history_max_bytes:
+        yield Problem(
+            ("storage", "history_max_bytes"),
+            "the change history can fill the disk of your PostgreSQL; set history_max_bytes under [storage]",
+        )
     if any(map(config.local.state_dir.is_relative_to, system.VOLATILE_DIRECTORIES)):
         yield Problem(
             (), f"the system may delete the game data in {config.local.state_dir}; choose another state_dir"

@@ -80,7 +80,8 @@ class WorkerReport(Row, tag=32):
     """Sent by a worker once a second, for `status` and alerts.
 
     `is_loading` is true until the worker has loaded its state. A primary sends its `clock`, for the world
-    time. `nodes.WorkerRecord` describes the other fields, which the gossip process copies by name.
+    time, and any `snapshot_op` whose commit a snapshot awaits.
+    `nodes.WorkerRecord` describes the other fields, which the gossip process copies by name.
     """
 
     group: int
@@ -108,6 +109,7 @@ class WorkerReport(Row, tag=32):
     is_refilling: bool = False
     has_checkpoint: bool = False
     missing: Rows[Number] = field(default_factory=list)
+    snapshot_op: Number = 0
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

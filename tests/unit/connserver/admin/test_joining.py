@@ -136,6 +136,8 @@ class Cluster:
 def database(monkeypatch: pytest.MonkeyPatch) -> Mock:
     connect = Mock()
     monkeypatch.setattr("connserver.storage.connection.connect", connect)
+    monkeypatch.setattr("connserver.admin.host.archive_move.connect", Mock())  # on the inviting machine
+    monkeypatch.setattr("connserver.admin.host.archive_refill.missing_groups", lambda status, dsn: [])
     return connect
 
 
@@ -247,6 +249,12 @@ def test_an_interrupted_publication_says_that_it_continues(
     )
     assert "The nodes continue without this command" in cluster.run("files", "publish").output
     assert "n1 serves version" in cluster.run("files", "status").output
+
+
+def test_a_machine_joins_without_a_database_that_the_cluster_has_lost(cluster, database, monkeypatch):
+    token, database.side_effect = cluster.invite(), StorageError("no route to the database")
+    monkeypatch.setattr("connserver.admin.host.archive_move.connect", database)
+    assert cluster.join(token, "second").name == "n2"
 
 
 def test_repeating_a_finished_storage_move_succeeds(cluster: Cluster) -> None:

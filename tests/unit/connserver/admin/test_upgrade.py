@@ -18,6 +18,7 @@ from connserver.cluster.release import release
 from connserver.config import ClusterConfig, LocalConfig, StorageConfig
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status
 from tests.unit.connserver.admin.fake_host import Supervisor, plan, status
 
 pytestmark = pytest.mark.posix("`upgrade` is not supported on Windows")
@@ -92,6 +93,7 @@ def test_a_failure_says_how_to_roll_back(tmp_path: Path) -> None:
 
     local, storage = LocalConfig(state_dir=tmp_path, node="n1"), StorageConfig(dsn="host=unused")
     admin = FakeAdmin(ClusterConfig(local=local, storage=storage))
+    admin.answer = lambda command, arguments: cluster_status()
     failing = replace(plan(Supervisor(), admin.config), restart=restart)
     first = OperationRecord("upgrade", "n1", 1, 3, "")
     with pytest.raises(ClusterError) as caught, HostTask(tmp_path, first) as task:
