@@ -149,6 +149,7 @@ class ArchiveEras:
     def start_over(self) -> None:
         """Raise all eras again, because the database was replaced."""
         self._updates.forget()
+        self._states.clear()
         self._retry()
 
     def _retry(self) -> None:

@@ -13,6 +13,7 @@ ignored.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from math import inf
 from typing import Any
 
 from connserver.cluster.admin_api.base import Empty
@@ -117,6 +118,9 @@ class GossipNode:
         self._view = ClusterView(self.membership, self.records, self.peering, self.node_placement)
         self._publisher = Publisher(identity, self.membership, self.node_placement, self.records)
         self.settings = SettingsChange(identity.node, startup.settings, logs, archive)
+        self._replica_commands = ReplicaCommands(
+            identity.node, lambda: self.admin_answers.cluster, logs, archive
+        )
         self.admin_answers = AdminAnswers(
             self._view.cluster_state(()),
             operations=lambda: self._operations.describe(),
@@ -126,7 +130,7 @@ class GossipNode:
         self.admin_handlers = Handlers[[float]](
             *self.admin_answers.handlers(),
             *self.settings.handlers(lambda: self.admin_answers.cluster),
-            *ReplicaCommands(identity.node, lambda: self.admin_answers.cluster, logs, archive).handlers(),
+            *self._replica_commands.handlers(),
             ReadIncidents.handled_by(read_incidents),
             FinishUpgrade.handled_by(self._finish_upgrade),
             SpreadGroups.handled_by(self._spread_groups),
@@ -379,7 +383,7 @@ class GossipNode:
         old = self._archive
         # The DSNs decide between two commands that chose the same generation.
         if new and new.dsn and (new.generation, new.dsn) > (old.generation, old.dsn or new.dsn):
-            self._archive = new
+            self._archive, self._replica_commands.doubts_archive_until = new, -inf
             self._effects.append(StoreArchive(new))
             self._warn("archive.replaced", generation=new.generation)
             self._updates.changed(Urgency.AT_ONCE)
@@ -547,6 +551,7 @@ class GossipNode:
             self._place()
         self.local_processes.report_crashes(self.admin_answers.cluster.records.values(), now)
         self.admin_answers.update_alerts(now)
+        self._workers.doubts_archive = now < self._replica_commands.doubts_archive_until
         self._updates.end(Urgency.NUMBERS if self.records.own.deferred else Urgency.NONE)
 
     def _update_record(self, refusal: str, now: float) -> None:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
@@ -23,10 +22,9 @@ from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetSnapshot, Image, RouteEntry, SnapshotPart
 from connserver.errors import AwaitingSplit, StorageError, WireError
-from connserver.storage.checkpoints import DAMAGE, Checkpoint
+from connserver.storage.checkpoints import Checkpoint
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import channels, sockets
-from connserver.util.files import rename_file
 from partition.archive.sql import Snapshot, open_snapshot
 from partition.main_thread import run_in_main_thread
 from partition.objects.bulk_load import BulkLoad
@@ -145,7 +143,8 @@ class StateLoader:
             return True
         self._on_waiting(
             f"the archive is at op {loaded.op} of era {loaded.era}, but the group's log begins only after op "
-            f"{op} of era {era}; waiting until the archive has caught up",
+            f"{op} of era {era}; waiting for a node that has the rest. If the database was replaced and no "
+            "node has, bring the old one back, or restore a backup with `cs-cluster up --from FILE`",
             "",
         )
         return False
@@ -180,11 +179,8 @@ class StateLoader:
         checkpoint = usable[-1]
         try:
             store = await asyncio.to_thread(self._read_checkpoint, checkpoint)
-        except (*DAMAGE, OSError) as error:
+        except OSError as error:
             log.error("checkpoint.unreadable", file=str(checkpoint.path), reason=str(error))
-            if isinstance(error, DAMAGE):  # it must no longer count as a copy
-                with suppress(OSError):
-                    rename_file(checkpoint.path, f"{checkpoint.path.name}.damaged")
             return None
         log.warning("worker.loaded_from_checkpoint", op=checkpoint.op, objects=len(store))
         return LoadedState(store, checkpoint.op, checkpoint.era, archived=0)

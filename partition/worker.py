@@ -639,14 +639,18 @@ class Worker:
             self._loop.create_task(self._shut_down(status))
 
     async def _shut_down(self, status: int) -> None:
+        deadline = self._loop.time() + STOP_COMMIT_S + STOP_ARCHIVE_S
         try:
             if status == 0:
                 if self._active is not None:
                     await self._commit_rest(self._active.primary)
                 self._listener.close()
+                await self._state.protect_before_exit(self._role)
             if self._active is not None:
                 self._stop_primary(self._active)
-            await self._state.stop(STOP_ARCHIVE_S, quickly=status != 0)
+            await self._state.stop(
+                min(STOP_ARCHIVE_S, max(0.0, deadline - self._loop.time())), quickly=status != 0
+            )
             if self._services is not None:
                 self._services.note.close()
         finally:

@@ -17,8 +17,9 @@ from connserver.cluster.messages import Image, Role, RouteEntry
 from connserver.cluster.states import ArchiveStateName
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
-from connserver.errors import AwaitingSplit, PluginLoadError
+from connserver.errors import AwaitingSplit, PluginLoadError, StorageError
 from connserver.storage.checkpoints import stored_checkpoints
+from connserver.storage.eras import archived_group
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.replacement import stored_replacement
 from connserver.transport import sockets
@@ -34,6 +35,8 @@ from partition.objects.store import Store
 from partition.reclaimer import Reclaimer
 from partition.serving.backup import Backup
 from partition.state_loading import LoadedState, StateLoader
+
+EXIT_QUERY_TIMEOUT_S = 1.5
 
 log = telemetry.get_logger(__name__)
 
@@ -109,12 +112,27 @@ class WorkerState:
             if self.archiver is not None:
                 self.archiver.wake()
         is_loaded = self.backup is not None and self.backup.era == role.era
-        take_snapshot = (self._take_snapshot or self._snapshot_of_backup) if is_loaded else None
-        self.checkpointer.update(role, take_snapshot, self._loop.time())
+        self.checkpointer.update(role, self._snapshot if is_loaded else None, self._loop.time())
 
-    def _snapshot_of_backup(self, on_snapshot: Callable[[int, Iterable[Image]], None]) -> None:
-        assert self.backup is not None
-        on_snapshot(self.backup.applied, self.backup.store.snapshot() + self.backup.split_off)
+    async def protect_before_exit(self, role: Role) -> None:
+        """Write a checkpoint, unless a new connection shows that the archive can restore the group.
+
+        A signal cannot be refused, and may come before any process has noticed that the database is lost.
+        """
+        if not role.is_trimmed or self.backup is None or self.backup.era != role.era:
+            return
+        with suppress(StorageError, TimeoutError):
+            query = asyncio.to_thread(archived_group, self._access, self._group)
+            archived = await asyncio.wait_for(query, EXIT_QUERY_TIMEOUT_S)
+            if archived.op >= role.archived and archived.owner.cluster_id == self._access.cluster_id:
+                return
+        await self.checkpointer.save_now(role, self._snapshot)
+
+    def _snapshot(self, on_snapshot: Callable[[int, Iterable[Image]], None]) -> None:
+        if self._take_snapshot is not None:
+            self._take_snapshot(on_snapshot)
+        elif self.backup is not None:
+            on_snapshot(self.backup.applied, self.backup.store.snapshot() + self.backup.split_off)
 
     @property
     def archive_state(self) -> ArchiveStateName:

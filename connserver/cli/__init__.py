@@ -77,7 +77,7 @@ SECTIONS: Final = {
     },
     "Scale": {
         "node": ("connserver.cli.nodes", "Invite machines, join a cluster, and remove or replace nodes."),
-        "storage": ("connserver.cli.host.storage", "Move the archive out of the embedded PostgreSQL."),
+        "storage": ("connserver.cli.host.storage", "Move the archive, or free a full disk."),
         "gateway": ("connserver.cli.gateway", "Add and remove gateways, on this machine or others."),
         "group": ("connserver.cli.groups", "Split a partition group to use another CPU core."),
         "balance": ("connserver.cli.failover", "Spread groups and primaries evenly across the nodes."),

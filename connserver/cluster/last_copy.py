@@ -13,7 +13,8 @@ from connserver.cluster.admin_api.recovery import ArchiveFailed, GroupArchive, P
 from connserver.cluster.admin_api.status import GroupStatus
 
 REPAIR_ARCHIVE: Final = (
-    "Bring PostgreSQL back or, if it is lost, create an empty database and run `cs-cluster storage move DSN`"
+    "Bring PostgreSQL back or, if it is lost, create an empty database and run `cs-cluster storage move DSN` "
+    "(its `--help` covers the embedded server)"
 )
 
 

@@ -28,8 +28,6 @@ FOLDER: Final = "checkpoints"
 LENGTH_BYTES: Final = 4
 RESERVED_BYTES: Final = 8 * MIN_FREE_BYTES
 """A checkpoint leaves this much of the disk to the log."""
-DAMAGE: Final = (gzip.BadGzipFile, zlib.error, EOFError, msgspec.DecodeError)
-"""What reading a damaged checkpoint raises."""
 
 
 class Checkpoint(NamedTuple):
@@ -54,12 +52,24 @@ class Checkpoint(NamedTuple):
                 stream.write(len(data).to_bytes(LENGTH_BYTES) + data)
 
     def read(self) -> Iterator[list[Image]]:
-        """Yield the batches. Damage may show only after the last one."""
-        with gzip.open(self.path) as stream:
-            while length := stream.read(LENGTH_BYTES):
-                yield msgspec.msgpack.decode(stream.read(int.from_bytes(length)), type=list[Image])
-            if not stream.tell():
-                raise EOFError("the file is empty")
+        """Yield the batches. Damage may show only after the last one; the file is then set aside."""
+        try:
+            with gzip.open(self.path) as stream:
+                while length := stream.read(LENGTH_BYTES):
+                    yield msgspec.msgpack.decode(stream.read(int.from_bytes(length)), type=list[Image])
+                if not stream.tell():
+                    raise EOFError("the file is empty")
+        except (gzip.BadGzipFile, zlib.error, EOFError, msgspec.DecodeError) as error:
+            rename_file(self.path, f"{self.path.name}.damaged")
+            raise OSError(f"{self.path} is damaged: {error}") from error
+
+    def fingerprint(self) -> tuple[int, ...]:
+        """Return a value that changes with the file's content, or () if the file is gone."""
+        try:
+            stat = self.path.stat()
+        except OSError:
+            return ()
+        return self.op, stat.st_size, stat.st_mtime_ns
 
 
 def stored_checkpoints(node_dir: Path, group: int | None = None) -> list[Checkpoint]:

@@ -130,6 +130,11 @@ class EmbeddedPostgres:
         return self._stage in (Stage.STARTING, Stage.READY) and self.poll() is not Stage.EXITED
 
     @property
+    def has_data(self) -> bool:
+        """Whether the data directory exists."""
+        return self._data.exists()
+
+    @property
     def pid(self) -> int | None:
         """The server's pid, or None if it is not running."""
         return self._process.pid if self._process is not None and self._stage is not Stage.INITDB else None

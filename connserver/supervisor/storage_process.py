@@ -41,6 +41,7 @@ STOP_TIMEOUT_S: Final = 9.0
 """Time for the server to stop; the supervisor kills this process after ten seconds."""
 CHECK_INTERVAL_S: Final = 5.0
 """The interval between health checks of an external server, and between start attempts on a full disk."""
+DATA_CHECK_INTERVAL_S: Final = 2.0
 NO_SPACE: Final = os.strerror(errno.ENOSPC)
 """The C library's text for a full disk. initdb and postgres report one only by printing it."""
 RETRY_S: Final = Backoff(0.25, CHECK_INTERVAL_S)
@@ -144,7 +145,14 @@ class StorageProcess:
                 await self._pause(POLL_INTERVAL_S)
 
     async def _wait_for_exit(self, server: EmbeddedPostgres) -> None:
-        await self._run_in_thread(server.wait_for_exit)
+        watch = asyncio.ensure_future(self._run_in_thread(server.wait_for_exit))
+        while not (await asyncio.wait([watch], timeout=DATA_CHECK_INTERVAL_S))[0]:
+            if not server.has_data:  # its open connections would keep accepting writes for about a minute
+                raise StorageError(
+                    f"the database in {server.state} was deleted or moved. The workers refill an empty one, "
+                    "without the change history"
+                )
+        await watch
         server.poll()
         raise StorageError(
             f"PostgreSQL exited with status {server.exit_status}; see its log in {server.state}"

@@ -26,7 +26,10 @@ def unarchived_groups(cluster: ClusterState) -> frozenset[int]:
     states = {record.storage.get("state") for record in records}
     if "down" in states and "ok" not in states:
         return frozenset(cluster.groups)
-    primaries = (row for record in records for row in record.workers if row.state == "serving")
+    primaries = [row for record in records for row in record.workers if row.state == "serving"]
+    is_reached = any(checks.reaches_storage for checks in cluster.checks.values())
+    if not is_reached and any(row.storage in UNUSABLE for row in primaries):
+        return frozenset(cluster.groups)  # an idle group cannot notice the outage
     return frozenset(row.group for row in primaries if row.storage in UNUSABLE or row.is_refilling)
 
 
@@ -67,5 +70,5 @@ def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Ite
     primaries = [cluster.worker(group.primary, group.id) for group in groups]
     is_refilling = all(row and row.is_refilling and row.storage not in UNUSABLE for row in primaries)
     remedy = "Wait until the workers have refilled the database" if is_refilling else REPAIR_ARCHIVE
-    text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup`."
+    text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup FILE`."
     yield Alert("archive-incomplete", "storage", text)

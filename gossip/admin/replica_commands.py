@@ -7,6 +7,7 @@ that only the other replicas have would be lost.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Protocol
 
 from connserver.cluster.admin_api.base import Handler
@@ -26,6 +27,7 @@ from connserver.cluster.admin_api.recovery import (
 )
 from connserver.cluster.admin_api.status import GetNodeUsage, NodeUsage
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted
+from connserver.cluster.last_copy import reaches_log
 from connserver.cluster.states import ABLE
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
@@ -34,6 +36,9 @@ from gossip.membership.cluster_state import ClusterState
 from gossip.placement.moves import REPLICAS
 from gossip.placement.placement import CLUSTER_ID
 from gossip.routing.table import positions, table
+
+DOUBT_S = 15.0
+"""Long enough for the workers to begin their checkpoints."""
 
 
 class Log(Protocol):
@@ -81,6 +86,9 @@ class ReplicaCommands:
         self._cluster = cluster
         self._log = log
         self._archive = archive
+        self.doubts_archive_until = -inf
+        """Until then this node's workers need checkpoints, because a command has found the archive lacking.
+        In an idle cluster nothing else notices that."""
 
     def handlers(self) -> list[Handler[[float]]]:
         """Return a handler for each of these commands."""
@@ -108,7 +116,9 @@ class ReplicaCommands:
         return HandoffStarted(group=group, from_node=self._node, view=replica.view)
 
     def _inspect_replica(self, request: InspectReplica, now: float) -> ReplicaLog:
-        replica = self._status(request.group)
+        replica, archive = self._status(request.group), self._archive.state(request.group)
+        if not isinstance(archive, Pending) and not reaches_log(archive, replica.base):
+            self.doubts_archive_until = now + DOUBT_S
         return ReplicaLog(
             node=self._node,
             era=replica.era,
@@ -119,7 +129,7 @@ class ReplicaCommands:
             commit=replica.commit,
             base=replica.base,
             problem=replica.problem,
-            archive=self._archive.state(request.group),
+            archive=archive,
             needs_recovery=replica.needs_recovery,
         )
 

@@ -285,8 +285,10 @@ class Replication:
     def _send(self, worker: WorkerProcess, message: Any) -> None:
         if isinstance(message, Role) and message.grant and self.workers.clocks is not None:
             message = replace(message, clock=self.workers.clocks.start())
-        if isinstance(message, Role) and message.group in self.workers.unarchived:
-            message = replace(message, needs_checkpoint=True)
+        if isinstance(message, Role):
+            row = self._rows.get(GroupId(message.group))
+            is_needed = self.workers.doubts_archive or message.group in self.workers.unarchived
+            message = replace(message, needs_checkpoint=is_needed, is_trimmed=bool(row and row.base))
         self._effects.append(SendToProcess(worker.identity, message))
 
     def exited(self, pid: int, now: float) -> None:

@@ -108,6 +108,8 @@ class WorkerProcesses:
         """The cluster's clock, which primaries follow. The node sets it."""
         self.unarchived: frozenset[int] = frozenset()
         """The groups whose workers must write checkpoints. The node sets them."""
+        self.doubts_archive = False
+        """Whether all workers must, after a command's query."""
         self.depositions = Depositions()
         self._node = node
         self._exited: dict[int, WorkerProcess] = {}

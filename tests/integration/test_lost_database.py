@@ -6,6 +6,7 @@ import shutil
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from connserver.client import SyncClient
@@ -44,7 +45,7 @@ def succeed(cluster, *words):
 
 
 @contextmanager
-def played_game(nodes):
+def played_game(nodes, storage=""):
     """Yield a cluster, its database and a spare one. The log of a group from a split is never complete."""
     plugins = [Path(__file__).with_name("counter")]
     more = f"{PATIENT}wal_kept_bytes = 0\nwal_max_bytes = {16 << 20}\n[auth]\nallow_anonymous = true\n"
@@ -53,7 +54,7 @@ def played_game(nodes):
         closing(Database(cluster.folder / "old")) as old,
         closing(Database(cluster.folder / "new")) as new,
     ):
-        cluster.file.write_text(f'{cluster.file.read_text()}[storage]\ndsn = "{old.dsn}"\n')
+        cluster.file.write_text(f'{cluster.file.read_text()}[storage]\ndsn = "{old.dsn}"\n{storage}\n')
         assert play(cluster.up()) == {1}
         succeed(cluster, "group", "split", "0", "--yes")
         assert play(cluster) == {2}
@@ -97,6 +98,42 @@ def test_the_only_copy_in_memory_is_not_stopped_and_reaches_a_new_database():
         succeed(cluster, "down")
         cluster.kill()
         assert play(cluster.up()) == {3}
+
+
+def test_a_signal_right_after_the_loss_leaves_checkpoints():
+    with played_game(nodes=1) as (cluster, old, _):
+        assert cluster.down() == 0 and not [*cluster.folder.glob("state/*/*/checkpoints/*")]
+        assert play(cluster.up()) == {3}
+        old.empty()
+        succeed(cluster, "down", "--allow-harm")
+        cluster.kill()
+        old.kill()
+        assert play(cluster.up()) == {4}
+
+
+def test_an_idle_cluster_can_stop_without_its_database():
+    with played_game(nodes=1, storage="idle_s = 5") as (cluster, old, _):
+        with psycopg.connect(old.dsn, autocommit=True) as connection:
+            clients = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
+            wait_for("idle archivers", lambda: connection.execute(clients).fetchone() == (1,), 60)
+        old.kill()
+        succeed(cluster, "down")
+        cluster.kill()
+        assert play(cluster.up()) == {3}
+
+
+def test_a_deleted_embedded_database_is_replaced():
+    plugins, more = [Path(__file__).with_name("counter")], f"{PATIENT}[auth]\nallow_anonymous = true\n"
+    with new_cluster(nodes=1, groups=1, plugins=plugins, more=more, database=False) as cluster:
+        assert play(cluster.up()) == {1}
+        succeed(cluster, "group", "split", "0", "--yes")
+        storage = cluster.folder / "state/test/storage"
+        shutil.rmtree(storage.rename(storage.with_name("deleted")), ignore_errors=True)
+        wait_for("a new database", lambda: [*storage.glob("pg*/postmaster.pid")], 30)
+        assert play(cluster) == {2}
+        wait_for(
+            "a backup", lambda: not cluster.cli("backup", str(cluster.folder / "a.backup")).returncode, 60
+        )
 
 
 def test_a_full_log_does_not_prevent_the_refill():

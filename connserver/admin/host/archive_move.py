@@ -9,6 +9,7 @@ command finishes it.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -16,13 +17,16 @@ from typing import Final
 from connserver.admin.client import Admin
 from connserver.admin.host.archive_refill import prepare_database, wait_until_refilled
 from connserver.admin.host.database import require_database
+from connserver.admin.host.last_copy import QUERY_TIMEOUT_S
 from connserver.admin.host.prerequisites import storage_problem
 from connserver.admin.host.secret_access import require_access
 from connserver.admin.host.settings import follow_change, plan_change, propose_change, read_snapshot
 from connserver.admin.host.tasks import HostTask, follow_task, run_detached
 from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.output_files import save, write_errors
+from connserver.admin.polling import attempts
 from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.recovery import GroupArchive, InspectReplica, Pending
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.states import LIVING
@@ -63,7 +67,25 @@ def is_lost(admin: Admin) -> bool:
     """Whether the cluster cannot use its database, so that the workers must refill the new one."""
     if is_embedded(admin):
         return not _accepts(embedded_dsn(admin.locations.storage_dir))
-    return read_snapshot(admin).status.storage.state == "down" or not _accepts(external_dsn(admin.config))
+    return not _is_reached(admin)
+
+
+def _is_reached(admin: Admin) -> bool:
+    """Whether any node can read the archive now. Reports are too old, and this machine may be cut off."""
+    groups = read_snapshot(admin).status.groups
+    waiting = {each.node: group.id for group in groups for each in group.members if each.head is not None}
+    for _ in attempts(admin.clock, QUERY_TIMEOUT_S):
+        for node in [*waiting]:
+            group = waiting.pop(node)
+            with suppress(ClusterError):
+                match admin.call(InspectReplica(group=group, node=node)).archive:
+                    case GroupArchive(is_foreign=False):
+                        return True
+                    case Pending():
+                        waiting[node] = group
+        if not waiting:
+            break
+    return False
 
 
 def _accepts(dsn: str) -> bool:
@@ -84,8 +106,9 @@ def check_move(admin: Admin, dsn: str, *, refills: bool = False) -> str:
     status, was_embedded = read_snapshot(admin).status, is_embedded(admin)
     if not was_embedded and not refills:
         raise ClusterError(
-            "this cluster does not use the embedded PostgreSQL, and its database works. To move between "
-            "other servers, use PostgreSQL's replication, or `cs-cluster backup` and `up --from`"
+            "this cluster does not use the embedded PostgreSQL, and its database works for at least one "
+            "node. To move between other servers, use PostgreSQL's replication, or `cs-cluster backup` and "
+            "`up --from`. To give up a database that is beyond repair, stop its server first"
         )
     if refills and any(
         node.state in LIVING and 0 < node.level < FeatureLevel.UPDATES for node in status.nodes

@@ -17,7 +17,9 @@ from connserver.cluster.admin_api.topology import ReplaceArchive
 from connserver.errors import ClusterError
 from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ownership import read_owner
+from connserver.storage.replacement import stored_replacement
 from connserver.storage.schema import ensure_schema
+from connserver.storage.tables import own_tables
 from connserver.util.files import replace_file
 
 POLL_INTERVAL_S: Final = 0.5
@@ -33,7 +35,8 @@ def replace_archive(admin: Admin, *, dsn: str) -> None:
 
 
 def finish_replacement(admin: Admin, dsn: str, progress: Progress) -> None:
-    """Update this host's DSN file, and wait until the database is complete."""
+    """Wait until the database is complete, and update this host's DSN file."""
+    wait_until_refilled(admin, dsn, progress)
     storage = admin.config.storage
     if storage.dsn != dsn:
         with suppress(OSError):  # it may be mounted read-only
@@ -41,19 +44,18 @@ def finish_replacement(admin: Admin, dsn: str, progress: Progress) -> None:
                 replace_file(storage.dsn_file, f"{dsn}\n", owner=admin.locations.owner)
                 progress.say(f"Wrote the DSN to {storage.dsn_file}.")
         progress.say("On each machine, `cs-cluster check` names any file that still has the old DSN.")
-    wait_until_refilled(admin, dsn, progress)
 
 
 def prepare_database(admin: Admin, dsn: str) -> None:
     """Create the tables. The database must be empty, or have a copy of this cluster's archive."""
     cluster, own_id = admin.config.cluster, stored_cluster_id(admin.config)
-    ensure_schema(dsn, cluster.name, cluster.partition_groups, level=admin.call(GetStatus()).level)
     with connect(dsn, "move", Bounds()) as connection, storage_errors(dsn):
-        owner = read_owner(connection, dsn, own_id)
-    if owner.cluster_id != own_id and (owner.cluster_id or owner.last_write):
+        owner = read_owner(connection, dsn, own_id) if own_tables(connection) else None
+    if owner and owner.cluster_id != own_id and (owner.cluster_id or owner.last_write):
         raise ClusterError(
             f"PostgreSQL ({describe_dsn(dsn)}) has other game data; move the archive to an empty database"
         )
+    ensure_schema(dsn, cluster.name, cluster.partition_groups, level=admin.call(GetStatus()).level)
 
 
 def missing_groups(status: Status, dsn: str) -> list[int]:
@@ -74,6 +76,7 @@ def wait_until_refilled(admin: Admin, dsn: str, progress: Progress) -> None:
 
     def observe() -> Iterator[Waiting]:
         while missing := missing_groups(status := call_across_restart(admin, GetStatus()), dsn):
+            _require_current(admin, dsn)
             total = len(status.groups)
             progress.show(f"refilling the database: {total - len(missing)} of {total} groups are done")
             if (group := status.groups[missing[0]]).state == "unavailable":
@@ -89,4 +92,13 @@ def wait_until_refilled(admin: Admin, dsn: str, progress: Progress) -> None:
         raise ClusterError(
             f"the new database is not complete, because {stalled.reason}; see `cs-cluster status`. The "
             "refill continues automatically once that is fixed"
+        )
+    _require_current(admin, dsn)
+
+
+def _require_current(admin: Admin, dsn: str) -> None:
+    if (chosen := stored_replacement(admin.config).dsn) not in ("", dsn):
+        raise ClusterError(
+            f"another `storage move` has chosen {describe_dsn(chosen)}, which all nodes now use; see "
+            "`cs-cluster status`"
         )

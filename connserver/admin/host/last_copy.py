@@ -38,7 +38,8 @@ def protect_last_copies(
         report=lambda risk: say(f"Waiting for a checkpoint, because {risk}."),
     ):
         raise ClusterError(
-            f"nothing was stopped, because {left.reason}. {REPAIR_ARCHIVE}. To stop this host anyway, and "
+            f"nothing was stopped, because {left.reason}, and no checkpoint could be written: check the free "
+            f"disk space. {REPAIR_ARCHIVE}. To stop this host anyway, and "
             "lose the game data unless the old database returns, run `cs-cluster down --allow-harm`"
         )
 

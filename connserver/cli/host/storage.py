@@ -1,4 +1,4 @@
-"""`cs-cluster storage`: moves the archive out of the embedded PostgreSQL, and frees a full disk."""
+"""`cs-cluster storage`: moves the archive to another database, and frees a full disk."""
 
 from __future__ import annotations
 
@@ -21,8 +21,9 @@ def storage_command() -> None:
     """Manage the PostgreSQL database that holds the archive.
 
     \b
-    Example:
+    Examples:
       cs-cluster storage move "host=10.77.0.10 user=connserver dbname=game"
+      cs-cluster storage free
     """
 
 
@@ -41,6 +42,9 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
     From the embedded PostgreSQL, the objects and the history are copied, cluster.toml is updated, and the
     nodes restart one at a time. If the current database is lost, the workers refill the new one. The move
     continues if you interrupt the command.
+
+    To replace a broken embedded database with a new embedded one instead, run `cs-cluster down`, move
+    `storage/` out of the cluster's state directory, and start the cluster again.
 
     \b
     Examples:
@@ -82,6 +86,8 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
         else:
             echo(f"This copies the archive to {target}, and then restarts the nodes.")
         confirm("Players stay logged in. Move it now?", yes=yes)
+        if refills and not yes and not is_lost(cluster):
+            raise ClusterError("the current database works again, so nothing was moved")
         if is_embedded(cluster):
             move_archive(cluster, dsn=dsn, dsn_file=dsn_file, progress=progress, refills=refills)
             return

@@ -56,6 +56,7 @@ class Role(Row, tag=31):
     * `level`: the active feature level, which limits what the worker may write.
     * `clock`: the cluster's clock, if there is a grant.
     * `needs_checkpoint`: the archive cannot restore the group.
+    * `is_trimmed`: the log alone cannot restore it.
 
     A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
     a new process if it has executed beyond that op.
@@ -74,6 +75,7 @@ class Role(Row, tag=31):
     level: int = 1
     clock: ClockReading | None = None
     needs_checkpoint: bool = False
+    is_trimmed: bool = False
 
 
 class WorkerReport(Row, tag=32):

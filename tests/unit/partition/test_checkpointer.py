@@ -8,7 +8,7 @@ import pytest
 
 from connserver.cluster.messages import Image, Role
 from connserver.storage import checkpoints
-from connserver.storage.checkpoints import DAMAGE, Checkpoint, carry_into_era
+from connserver.storage.checkpoints import Checkpoint, carry_into_era
 from partition.checkpointer import DELAY_S, RETRY_S, Checkpointer
 
 IMAGES = [Image(1 << 20 | number, "player", 1, b"\x81\xa4gold" + bytes([number])) for number in range(50)]
@@ -37,6 +37,17 @@ def test_one_checkpoint_lasts_until_the_archive_has_a_later_op(tmp_path):
     # After a restart with an empty database, no process reports a problem at first.
     assert Worker(tmp_path).run(100, needed=False) == ["0-1-50"]
     assert worker.run(1, needed=False, archived=51) == [] and not worker.checkpointer.is_saved
+
+
+def test_a_damaged_checkpoint_is_no_copy_and_is_written_again(tmp_path):
+    worker, checkpoint = Worker(tmp_path), Checkpoint(tmp_path, 0, 1, 50)
+    worker.run(10)
+    checkpoint.path.write_bytes(checkpoint.path.read_bytes()[:-1])
+    assert worker.run(1) == ["0-1-50.damaged"] and not worker.checkpointer.is_saved
+    assert worker.run(DELAY_S + 2) == ["0-1-50"] and [*checkpoint.read()] == [IMAGES]
+    restarted = Worker(tmp_path)
+    restarted.run(1, is_loaded=False)
+    assert restarted.checkpointer.is_saved
 
 
 def test_a_state_that_the_log_does_not_continue_is_no_copy(tmp_path):
@@ -74,5 +85,5 @@ def test_every_truncation_is_noticed(tmp_path):
     content = checkpoint.path.read_bytes()
     for size in range(len(content)):
         checkpoint.path.write_bytes(content[:size])
-        with pytest.raises(DAMAGE):
+        with pytest.raises(OSError, match="is damaged"):
             [*checkpoint.read()]

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from connserver.admin.host import archive_move, archive_refill
 from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.recovery.sources import Archive, LogState, choose_source
 from connserver.cluster.admin_api.recovery import ArchiveFailed, GroupArchive, Pending, ReplicaLog
@@ -128,3 +129,31 @@ def test_a_replacement_overrides_only_the_databases_that_it_has_replaced(tmp_pat
     store_replacement(configured("a"), ArchiveReplacement(2, "c"))
     assert [external_dsn(configured(dsn)) for dsn in ("a", "b", "c", "d", "")] == ["c", "c", "c", "d", ""]
     assert "secret" not in repr(ArchiveReplacement(1, "password=secret"))
+
+
+@pytest.mark.parametrize("others", [DOWN, Pending()])
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_a_database_that_one_node_can_use_is_not_lost(others, is_foreign, monkeypatch):
+    class CutOff(Cluster):
+        def answer(self, command, arguments):
+            is_read = arguments.get("node") == "n3" and self.clock.now > 2
+            found = group_archive(era=1, view=0, op=5, is_foreign=is_foreign) if is_read else Pending()
+            self.archive = found if arguments.get("node") == "n3" else others
+            return super().answer(command, arguments)
+
+    monkeypatch.setattr(archive_move, "is_embedded", lambda admin: False)
+    monkeypatch.setattr(archive_move, "read_snapshot", lambda admin: Mock(status=admin.answer("status", {})))
+    assert archive_move.is_lost(CutOff(None)) == is_foreign
+
+
+@pytest.mark.parametrize("missing", [[], [0]])
+def test_the_loser_of_two_moves_is_told_and_keeps_its_dsn_file(missing, tmp_path, monkeypatch):
+    cluster, config = Cluster(DOWN), ClusterConfig(local=LocalConfig(state_dir=tmp_path))
+    storage = dataclasses.replace(config.storage, dsn="dbname=lost", dsn_file=tmp_path / "dsn")
+    cluster.config = dataclasses.replace(config, storage=storage)
+    replacement_file(config).parent.mkdir()
+    store_replacement(cluster.config, ArchiveReplacement(2, "dbname=winner"))
+    monkeypatch.setattr(archive_refill, "missing_groups", Mock(side_effect=[missing]))
+    with pytest.raises(ClusterError, match=r"another `storage move` has chosen .*winner"):
+        archive_refill.finish_replacement(cluster, "dbname=loser", Mock())
+    assert not storage.dsn_file.exists()
