@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 WATCH_INTERVAL_S: Final = 1.0
+USE_LABELS: Final = {"database": "database with PostgreSQL's own files"}
 EMPTY_HISTORY_BYTES: Final = 100_000
 """Empty tables have a few pages."""
 EXTERNAL_KILLS: Final = ("killed by SIGKILL", "killed by SIGTERM", "killed by another process")
@@ -153,12 +154,15 @@ def _usage_lines(status: Status) -> Iterator[str]:
         limit, days = database.history_limit_bytes, database.history_days_left
         if database.history_days or database.history_bytes > EMPTY_HISTORY_BYTES:
             budget = f"of at most {data_size(limit)}" if limit else "without a limit (history_max_bytes)"
-            reach = f"reaches back {database.history_days:g} days"
+            reach = f"reaches back {_duration(database.history_days)}"
             yield f"history {data_size(database.history_bytes)} {budget}, {reach}{_time_left(days)}"
+        if database.history_reader:
+            yield f"  not trimmed while PostgreSQL's {database.history_reader} is using it"
     for disk in status.disks:
         free = f"{data_size(disk.free_bytes)} of {data_size(disk.size_bytes)} free"
         yield f"disk of {disk.node}: {free}{_growth(disk.growth_bytes_per_day)}{_time_left(disk.days_left)}"
-        uses = ", ".join(f"{use} {data_size(size)}" for use, size in sorted(disk.used_bytes.items()))
+        sizes = sorted(disk.used_bytes.items())
+        uses = ", ".join(f"{USE_LABELS.get(use, use)} {data_size(size)}" for use, size in sizes)
         yield f"  {disk.path}: {uses}"
     if status.disks:
         yield ""
@@ -168,8 +172,14 @@ def _growth(bytes_per_day: int) -> str:
     return f", growing by {data_size(bytes_per_day)} a day" if bytes_per_day else ""
 
 
+def _duration(days: float) -> str:
+    if (hours := days * 24) < 1:
+        return "less than an hour"
+    return f"{hours:.1f} hours" if days < 1 else f"{days:,.1f} days"
+
+
 def _time_left(days: float | None) -> str:
-    return "" if days is None else f", full in {days:,.1f} days" if days else ", full"
+    return "" if days is None else f", full in {_duration(days)}" if days else ", full"
 
 
 def _alert_line(alert: Alert) -> RenderableType:

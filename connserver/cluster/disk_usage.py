@@ -41,6 +41,8 @@ class DatabaseUsage(Struct, frozen=True, kw_only=True):
     history_days_left: float | None
     """Until the history reaches its limit; None if the whole retention fits."""
     is_history_short: bool
+    history_reader: str = ""
+    """The PostgreSQL process that keeps the history from being trimmed to its limit, or ""."""
 
 
 class HostUsage(Struct, frozen=True):

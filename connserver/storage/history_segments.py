@@ -9,10 +9,12 @@ Invariants:
 
 * The transaction that drops rows moves `history_groups.since` past them.
 * The list of segments changes only under an exclusive lock on `history`; see `HOLD_SEGMENTS`.
+* That lock is not requested while a long reader is known, because archivers would queue behind the request.
 """
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from datetime import datetime, timedelta
 from math import inf
@@ -36,10 +38,19 @@ BOUNDS: Final = Bounds(
     statement_ms=3_600_000, lock_ms=1_500, idle_in_transaction_ms=60_000, transaction_ms=6 * 3_600_000
 )
 """Archivers queue behind a lock request, so it is short. Autovacuum yields its locks after one second."""
+POLL_INTERVAL_S: Final = 0.05
 
 HOLD_SEGMENTS: Final = "LOCK TABLE ONLY history IN ACCESS SHARE MODE"
 """Keeps the segments as they are. It must precede a snapshot, which does not protect dropped tables."""
-LOCK_SEGMENTS: Final = "LOCK TABLE ONLY history IN ACCESS EXCLUSIVE MODE"
+READ_HOLDERS: Final = """
+SELECT virtualtransaction, format('process %s (%s)', pid, coalesce(nullif(application_name, ''), usename))
+FROM pg_locks JOIN pg_stat_activity USING (pid)
+WHERE granted AND datname = current_database() AND usename IS NOT NULL
+    AND application_name <> current_setting('application_name')
+    AND (relation = 'history'::regclass
+        OR relation IN (SELECT inhrelid FROM pg_inherits WHERE inhparent = 'history'::regclass))
+"""
+"""Selects the transactions that use a segment, except those of autovacuum and of any host's trimming."""
 READ_NAMES: Final = """
 SELECT relname::text FROM pg_inherits JOIN pg_class ON oid = inhrelid
 WHERE inhparent = 'history'::regclass AND relname ~ '^history_[0-9]+$' ORDER BY length(relname), relname
@@ -83,9 +94,21 @@ def read_segments(connection: BoundedConnection) -> list[Segment]:
         return [_measure(connection, name) for name in segment_names(connection)]
 
 
+def find_reader(connection: BoundedConnection) -> str:
+    """Wait for the history's current transactions. Describe one that outlasts a lock request, or ""."""
+    deadline = time.monotonic() + connection.bounds.lock_ms / 1000
+    connection.execute("SELECT pg_stat_clear_snapshot()")  # a transaction caches the list of sessions
+    holders = {*connection.execute(READ_HOLDERS)}
+    while holders and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_S)
+        holders &= {*connection.execute(READ_HOLDERS)}
+    return min((str(description) for _, description in holders), default="")
+
+
 def clear_history(connection: BoundedConnection) -> None:
-    """Delete the whole history without reading it."""
+    """Delete the whole history without reading it. Raises LockNotAvailable while it is in use."""
     with connection.transaction():
+        _lock_segments(connection)
         connection.execute("TRUNCATE history")
         connection.execute(MOVE_START, ("infinity",))
 
@@ -110,18 +133,28 @@ def _take_step(connection: BoundedConnection, budget: float, days: int, room: fl
         excess, newest = sum(each.size for each in segments) - budget, segments[-1]
         oldest = next((each for each in segments if each.age_days is not None), newest)
         if empty := next((each for each in segments if _is_obsolete(each, newest)), None):
-            connection.execute(LOCK_SEGMENTS)
+            _lock_segments(connection)
             if _measure(connection, empty.name).age_days is None:  # an archiver may have written since
                 _drop(connection, empty.name)
             return False
         if _is_complete(newest, budget, days):
-            connection.execute(LOCK_SEGMENTS)
+            _lock_segments(connection)
             _create(connection, _number(newest.name) + 1)
             return False
         if excess <= 0 or oldest == newest:
             return None
         kept = min(oldest.size - excess, room) if _is_oversized(oldest, budget) else 0
         return _give_up(connection, oldest.name, kept, int(budget / SEGMENTS))
+
+
+def _yield_to_readers(connection: BoundedConnection) -> None:
+    if reader := find_reader(connection):
+        raise LockNotAvailable(f"{reader} is using the change history, and must end first")
+
+
+def _lock_segments(connection: BoundedConnection) -> None:
+    _yield_to_readers(connection)
+    connection.execute("LOCK TABLE ONLY history IN ACCESS EXCLUSIVE MODE")
 
 
 def _measure(connection: BoundedConnection, name: str) -> Segment:
@@ -152,9 +185,10 @@ def _is_complete(newest: Segment, budget: float, days: int) -> bool:
 
 def _give_up(connection: BoundedConnection, name: str, kept_bytes: float, part_bytes: int) -> bool:
     """Drop the oldest segment, except for its newest `kept_bytes`. Returns whether rows were lost."""
+    _yield_to_readers(connection)  # or every attempt would scan and copy the segment in vain
     end = _copy_newest(connection, name, kept_bytes, part_bytes) if kept_bytes > 0 else "infinity"
     ((last_lost,),) = connection.execute(f"SELECT max(at) FROM ONLY {name} WHERE at < %s", (end,))
-    connection.execute(LOCK_SEGMENTS)
+    _lock_segments(connection)
     connection.execute(f"DROP INDEX IF EXISTS {name}_dividing")
     _drop(connection, name)
     if last_lost is not None:

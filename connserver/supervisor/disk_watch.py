@@ -91,7 +91,7 @@ class DiskWatch:
 
     def _check_database(self, now: float, *, may_trim: bool) -> None:
         from connserver.storage.connection import connect, storage_errors
-        from connserver.storage.history_segments import BOUNDS, read_segments
+        from connserver.storage.history_segments import BOUNDS, find_reader, read_segments
 
         trends, days = self._trends, self._config.storage.history_days
         with connect(self.dsn, "disk", BOUNDS) as connection, storage_errors(self.dsn):
@@ -99,7 +99,8 @@ class DiskWatch:
             is_trimmed = may_trim and self._is_own(connection) and self._trim(connection, budget, room)
             segments = read_segments(connection)
             ((size,),) = connection.execute("SELECT pg_database_size(current_database())")
-        history = sum(each.size for each in segments)
+            history = sum(each.size for each in segments)
+            reader = find_reader(connection) if history > budget else ""
         reach = min(days, max(0.0, *(each.age_days or 0 for each in segments)))
         if is_trimmed:
             log.warning("history.trimmed", bytes=history, days=round(reach, 2))
@@ -116,9 +117,10 @@ class DiskWatch:
             growth_bytes_per_day=trends.database.per_day,
             history_bytes=history,
             history_limit_bytes=None if budget == inf else int(budget),
-            history_days=round(reach, 2),
+            history_days=round(reach, 4),
             history_days_left=0.0 if is_short else days_left,
             is_history_short=is_short or trends.history.is_warning,
+            history_reader=reader,
         )
 
     def _budget(self, history_bytes: int) -> tuple[float, float]:
@@ -144,12 +146,21 @@ class DiskWatch:
 
     def _trim(self, connection: BoundedConnection, budget: float, room: float) -> bool:
         """Return whether rows were lost."""
-        from connserver.storage.history_segments import clear_history, read_segments, trim_history
+        from connserver.storage.history_segments import (
+            clear_history,
+            find_reader,
+            read_segments,
+            trim_history,
+        )
 
         if (stored_feature_level(self._nodes) or 0) >= FeatureLevel.UPDATES:
             return trim_history(connection, budget, self._config.storage.history_days, room)
         # Without segments it can only go as a whole, so that is the last resort.
-        if is_urgent := room < 0 and read_segments(connection)[0].size > budget:
+        if (
+            is_urgent := room < 0
+            and read_segments(connection)[0].size > budget
+            and not find_reader(connection)
+        ):
             clear_history(connection)
         return is_urgent
 
@@ -182,5 +193,5 @@ class DiskWatch:
         )
 
 
-def _warning(database: DatabaseUsage | None) -> bool | None:
-    return None if database is None else database.is_history_short
+def _warning(database: DatabaseUsage | None) -> tuple[bool, str] | None:
+    return None if database is None else (database.is_history_short, database.history_reader)

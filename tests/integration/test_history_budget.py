@@ -6,6 +6,7 @@ import json
 import shutil
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,6 +19,7 @@ from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import dump_database
 from connserver.admin.host.deletions import deletions
+from connserver.admin.host.prerequisites import unused_budget
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Cause, Image
 from connserver.config import ClusterConfig, Locations, Overrides, StorageConfig, load_cluster
@@ -27,6 +29,7 @@ from connserver.storage.dump_programs import programs_for_server
 from connserver.storage.history_segments import (
     BOUNDS,
     HOLD_SEGMENTS,
+    find_reader,
     read_segments,
     segment_names,
     trim_history,
@@ -227,3 +230,34 @@ def test_the_warning_comes_ahead_unless_the_history_covers_its_retention(archive
         archive.play(1)
         usage = host.check(1e9 + 3_600 * hour)
     assert usage.is_history_short == warns and archive.rows() == 10
+
+
+@pytest.mark.parametrize(("level", "table"), [(9, "history"), (9, "history_1000001"), (8, "history")])
+def test_a_long_reader_delays_no_archiver_and_is_named(archive, tmp_path, monkeypatch, level, table):
+    archive.play(40, 0 if table == "history" else 8 * MB)
+    disk = shutil.disk_usage(tmp_path)._replace(total=400 * MB, free=MB)
+    monkeypatch.setattr(shutil, "disk_usage", lambda folder: disk)
+    host = Host(archive, tmp_path, level=level)
+    with connect(archive.dsn, "dump", BOUNDS) as reader, reader.transaction(), ThreadPoolExecutor() as pool:
+        reader.execute(f"SELECT count(*) FROM {table}")
+        check = pool.submit(host.check)
+        while not check.done():
+            with archive.connection.transaction():
+                archive.connection.execute(f"{HOLD_SEGMENTS} NOWAIT")
+        assert check.result().history_reader == f"process {reader.info.backend_pid} (connserver dump)"
+    assert archive.rows() == 40
+    assert not host.check().history_reader and archive.rows() < 40
+
+
+def test_overlapping_short_transactions_are_no_reader(archive: Archive, monkeypatch) -> None:
+    with connect(archive.dsn, "busy", BOUNDS) as busy, monkeypatch.context() as patch:
+        busy.execute(f"BEGIN; {HOLD_SEGMENTS}")
+        patch.setattr(time, "sleep", lambda seconds: busy.execute(f"COMMIT; BEGIN; {HOLD_SEGMENTS}"))
+        assert not find_reader(archive.connection)
+
+
+def test_a_budget_without_a_retention_is_noted(tmp_path: Path) -> None:
+    assert (
+        "set history_days" in unused_budget(configured(tmp_path, history_days=0, history_max_bytes=MB)).note
+    )
+    assert not unused_budget(configured(tmp_path, history_max_bytes=MB)).note

@@ -23,6 +23,7 @@ from connserver.admin.host.prerequisites import (
     replaced_database,
     storage_problem,
     unreadable_secrets,
+    unused_budget,
 )
 from connserver.admin.host.stored_state import (
     database_problem,
@@ -98,6 +99,7 @@ def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -
     checks = (
         *(certificate_problem, exposed_secrets, unreadable_secrets, storage_problem, provider_problem),
         *(state_problem, database_problem, replaced_database, few_nodes, copy_problem, notifier_problem),
+        unused_budget,
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()

@@ -121,16 +121,23 @@ def copy_problem(config: ClusterConfig) -> Finding:
 
 
 def notifier_problem(config: ClusterConfig) -> Finding:
-    """Note an unusable file under [alerts]. The game must start without it."""
+    """Note the unusable files under [alerts]. The game must start without them."""
     from connserver.admin.notifier.webhooks import NotDelivered, Webhook, read_url
 
-    try:
-        if config.alerts.webhook_file:
-            Webhook(config.alerts.webhook_file)
-        if config.alerts.heartbeat_file:
-            read_url(config.alerts.heartbeat_file)
-    except NotDelivered as error:
-        return Finding(note=str(error))
+    notes = []
+    for file, read in ((config.alerts.webhook_file, Webhook), (config.alerts.heartbeat_file, read_url)):
+        try:
+            if file:
+                read(file)
+        except NotDelivered as error:
+            notes.append(str(error))
+    return Finding(note="; ".join(notes))
+
+
+def unused_budget(config: ClusterConfig) -> Finding:
+    """Note a budget for a change history that is disabled."""
+    if config.storage.history_max_bytes and not config.storage.history_days:
+        return Finding(note="history_max_bytes alone records no history; set history_days under [storage]")
     return Finding()
 
 

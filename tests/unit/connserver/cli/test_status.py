@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from connserver.cli import group
 from connserver.cluster.admin_api.status import ReplicaStatus
+from connserver.cluster.disk_usage import DatabaseUsage
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, group_status, node_status, process_status, replica_status
 
@@ -123,3 +124,19 @@ def test_four_groups_fit_on_a_screen(print_status: PrintStatus, monkeypatch: pyt
     lines = print_status(nodes=[], groups=[group_status(number, members=REPLICAS) for number in range(4)])
     assert sum("behind by 3 ops" in line for line in lines) == 4, lines
     assert len(lines) < 30
+
+
+@pytest.mark.parametrize(
+    ("days", "text"), [(0, "less than an hour"), (0.25, "6.0 hours"), (2.93, "2.9 days")]
+)
+def test_the_history_shows_its_reach_and_its_reader(
+    print_status: PrintStatus, days: float, text: str
+) -> None:
+    sizes = dict.fromkeys(
+        ("size_bytes", "growth_bytes_per_day", "history_bytes", "history_limit_bytes"), 10**9
+    )
+    database = DatabaseUsage(
+        history_days=days, history_days_left=0, is_history_short=True, history_reader="process 7", **sizes
+    )
+    output = " ".join(print_status(database=database))
+    assert f"reaches back {text}, full not trimmed while PostgreSQL's process 7" in output
