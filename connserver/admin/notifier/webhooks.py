@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from http import HTTPStatus
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,6 +18,7 @@ from urllib.parse import urlsplit
 
 from connserver import __version__
 from connserver.admin.notifier.machine import Change
+from connserver.cluster.states import AlertName
 from connserver.errors import ClusterError
 from connserver.runtime.http_client import Request, TooLarge, Unreachable, find_proxy, send
 from connserver.util.text_file import decode_text, unquoted
@@ -26,6 +28,12 @@ MAX_REPLY_BYTES: Final = 65_536
 MAX_RETRY_AFTER_S: Final = 3_600.0
 TEXT_BYTES: Final = 1_900
 """Leaves room for the title. Discord takes 2,000 characters, ntfy 4,096 bytes, and Slack more."""
+FIRST_LINE_BYTES: Final = 600
+"""The first line gets at least this much, however many follow."""
+FIRST_ALERT: Final[AlertName] = "archive-incomplete"
+"""It warns against repairs that the other alerts suggest."""
+MAX_WORD_CHARS: Final = 40
+"""A longer word is cut rather than dropped."""
 MAX_SUBJECTS: Final = 5
 SUPPRESS_EMBEDS: Final = 1 << 2
 URGENT, NORMAL, QUIET = 5, 3, 2
@@ -56,7 +64,7 @@ class Message(NamedTuple):
 def compose(cluster: str, changes: Sequence[Change]) -> Message:
     """Describe changes with a line for each name: critical alerts, then warnings, then resolved ones."""
     lines = []
-    for begun, ended, notice in changes:
+    for begun, ended, notice in sorted(changes, key=lambda change: change.notice.name != FIRST_ALERT):
         if begun:
             subjects = _listed([alert.about for alert in begun])
             priority = URGENT if notice.severity == "critical" else NORMAL
@@ -76,14 +84,25 @@ def _plain(line: str, max_bytes: int) -> str:
     """Shorten a line, and keep it from forging another, closing a code block or containing a URL."""
     printable = "".join(character if character.isprintable() else " " for character in line)
     data = printable.replace("`", "'").replace("://", "[:]//").encode()
-    return data.decode() if len(data) <= max_bytes else data[: max_bytes - 3].decode(errors="ignore") + "…"
+    if len(data) <= max_bytes:
+        return data.decode()
+    return re.sub(rf" \S{{0,{MAX_WORD_CHARS}}}$", "", data[: max_bytes - 3].decode(errors="ignore")) + "…"
+
+
+def _fit(lines: Sequence[str]) -> str:
+    """Join lines within TEXT_BYTES. Each gets an equal share of what the earlier ones have left."""
+    text = _plain(lines[0], max(FIRST_LINE_BYTES, TEXT_BYTES // len(lines)))
+    for index, line in enumerate(lines[1:], 1):
+        text += "\n" + _plain(line, (TEXT_BYTES - len(text.encode())) // (len(lines) - index) - 1)
+    return text
 
 
 class Webhook:
     """The webhook whose URL is in a file. Raises NotDelivered."""
 
     def __init__(self, file: Path) -> None:
-        self._file, self._url = file, read_url(file)
+        address, mark, query = read_url(file).partition("?")
+        self._file, self._url = file, address.rstrip("/") + mark + query
         if not (match := _SERVICE.fullmatch(urlsplit(self._url).path)):
             raise NotDelivered(
                 f"the URL in {file} is not a webhook of Discord or Slack, or a topic of ntfy; copy it again"
@@ -92,7 +111,7 @@ class Webhook:
 
     def post(self, message: Message) -> None:
         """Send a message without mentions, markup or link previews."""
-        text = "\n".join(_plain(line, TEXT_BYTES // len(message.lines) - 1) for line in message.lines)
+        text = _fit(message.lines)
         url, headers = self._url, {"Content-Type": "application/json"}
         if self.service == "Discord":
             url += "&wait=true" if "?" in url else "?wait=true"  # or a lost message returns no error
@@ -150,4 +169,6 @@ def _request(file: Path, url: str, headers: dict[str, str], body: bytes | None) 
         wait = response.headers.get("Retry-After", "")
         wait_s = min(float(wait), MAX_RETRY_AFTER_S) if re.fullmatch(r"\d+(\.\d+)?", wait) else 0.0
         remedy = "wait for the service" if status == 429 or status >= 500 else "check that it is still valid"
+        if status == HTTPStatus.BAD_REQUEST and "/webhooks/" in url:
+            remedy = "for a forum channel of Discord, append ?thread_id= and the ID of a post"
         raise NotDelivered(f"the URL in {file} returned HTTP status {status}; {remedy}", status, wait_s)

@@ -10,8 +10,11 @@ from connserver.admin.deploy.game_files import game_files
 from connserver.admin.host.prerequisites import file_faults, notifier_problem
 from connserver.admin.host.secret_access import secret_files
 from connserver.admin.joining.bundle import Bundle
-from connserver.admin.notifier.webhooks import URGENT, Message, NotDelivered, Webhook
+from connserver.admin.notifier.machine import Change
+from connserver.admin.notifier.webhooks import URGENT, Message, NotDelivered, Webhook, compose
 from connserver.cli.alerts import alert_command
+from connserver.cluster.admin_api.status import Alert
+from connserver.cluster.messages import Notice
 from connserver.config import load_cluster
 from connserver.config.developer import Developer, for_developer
 from connserver.errors import ConfigError
@@ -66,6 +69,35 @@ def test_ntfy_with_a_password(post, webhook):
 def test_a_long_message_fits_and_names_every_alert(post, names):
     content = json.loads(post(DISCORD, *(f"{name} {'🎲' * 2_000}" for name in names)).text)["content"]
     assert len(content.encode()) <= 2_000 and all(name in content for name in names)
+
+
+@pytest.mark.parametrize("path", [DISCORD, SLACK, "/topic"])
+def test_the_warning_about_last_copies_comes_first_and_whole(post, path):
+    advice = "Do not stop. " * 42
+    texts = {f"alert-{n}": "connection " * 99 for n in range(8)} | {"archive-incomplete": advice}
+    changes = [
+        Change([Alert("", "critical", text, "storage", name)], [], Notice(name, 1, "critical", ["storage"]))
+        for name, text in texts.items()
+    ]
+    sent = post(path, *compose("demo", changes).lines).text
+    _, first, *others = sent.replace("\\u2026", "…").split("CRITICAL")
+    assert advice in first and len(others) == 8 and all(" connection…" in line for line in others)
+
+
+def test_a_trailing_slash_is_dropped(post):
+    assert [post(path, "text").path for path in ("/topic/", "/topic/?a=b/")] == ["/topic", "/topic?a=b/"]
+
+
+def test_a_forum_channel_needs_a_thread(post, webhook):
+    webhook.status = 400
+    with pytest.raises(NotDelivered, match="thread_id="):
+        post(DISCORD, "text")
+
+
+def test_every_missing_file_is_named(config):
+    for file in config.alerts.files:
+        file.unlink()
+    assert all(file.name in notifier_problem(config).note for file in config.alerts.files)
 
 
 @pytest.mark.parametrize("status", [302, 404, 500])
