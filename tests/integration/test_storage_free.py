@@ -14,6 +14,8 @@ import pytest
 
 from connserver.admin.host import full_disk
 from connserver.client import SyncClient
+from connserver.config import Locations, Overrides, load_cluster
+from connserver.errors import ClusterError
 from connserver.storage.history_files import MARKER, discard_history_files
 from tests.integration.bad_disk import fill
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
@@ -100,3 +102,25 @@ def test_files_that_crash_recovery_fills_again_are_discarded_again(tmp_path, mon
     monkeypatch.setattr(full_disk, "discard_history_files", calls.append)
     with full_disk._discarding_history(tmp_path):
         wait_for("a second call", lambda: len(calls) > 1)
+
+
+def test_a_disk_has_no_room_while_a_checkpoint_does_not_fit(tmp_path, monkeypatch):
+    (file := tmp_path / "cluster.toml").write_text('[[nodes]]\nname = "n1"\ngateways = ["127.0.0.1:9000"]\n')
+    config = load_cluster(file, flags=Overrides(state_dir=tmp_path))
+    (obstacle := Locations(config).log_dir / "worker.log.1").touch()
+    disk = shutil.disk_usage(tmp_path)._replace(total=700 << 20, free=100 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda folder: disk)
+    assert not [*full_disk.remedies(config)]
+
+    def protect(*arguments):
+        if obstacle.exists():
+            raise ClusterError("nothing was stopped")
+
+    monkeypatch.setattr(full_disk, "is_running", lambda config: True)
+    monkeypatch.setattr(full_disk, "protect_last_copies", protect)
+    for remedy in full_disk.remedies(config):
+        remedy.delete()
+    assert not obstacle.exists()
+    obstacle = file
+    with pytest.raises(ClusterError, match=r"checkpoint is still missing.* 104\.9 MB free"):
+        next(full_disk.remedies(config))

@@ -13,12 +13,15 @@ from typing import Final, NamedTuple
 
 from connserver.admin.backup.series import Series
 from connserver.admin.backup.verify import verify_backup
-from connserver.admin.host.database import existing_database
+from connserver.admin.client import Admin
+from connserver.admin.host.database import existing_database, is_running
+from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.stored_state import stored_cluster_id
 from connserver.admin.polling import attempts
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError, StorageError
 from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, reserved_bytes
+from connserver.storage.checkpoints import RESERVED_BYTES
 from connserver.storage.connection import Bounds, connect
 from connserver.storage.history_files import MARKER, discard_history_files, history_files, truncate_history
 from connserver.util.accounts import acting_as
@@ -26,6 +29,8 @@ from connserver.util.quantities import data_size
 
 START_BYTES: Final = 3 * MIN_FREE_BYTES
 """With less free space, PostgreSQL may be unable to start, or to commit a truncation."""
+CHECKPOINT_BYTES: Final = 2 * RESERVED_BYTES
+"""The free space to aim for while a checkpoint is missing."""
 START_TIMEOUT_S: Final = 120.0
 POLL_INTERVAL_S: Final = 0.05
 
@@ -49,21 +54,55 @@ def remedies(config: ClusterConfig) -> Iterator[Remedy]:
     Raises ClusterError if that was not enough.
     """
     locations = Locations(config)
-    storage, logs = locations.storage_dir, locations.log_dir
-    needed = [locations.cluster_dir, storage, *(locations.node_dir(node.name) for node in config.host_nodes)]
-    files = [file for file in logs.glob("*.log.1") if file.name != "operators.log.1"]  # not the audit log
-    if files and lacks_room(logs):
-        yield Remedy(f"the rotated log files ({_size(files)})", partial(_delete, locations, files))
-    yield from _history(config)
-    if device_of(locations.backup_dir) in map(device_of, filter(lacks_room, needed)):
-        for file in filter(lacks_room, _older_backups(config)):
-            yield Remedy(f"the backup {file.name} ({_size([file])})", partial(_delete, locations, [file]))
-        yield from _history(config)
+    nodes = [locations.node_dir(node.name) for node in config.host_nodes]
+    needed = [locations.cluster_dir, locations.storage_dir, *nodes]
+    yield from _expendable(config, needed, lacks_room)
     if full := next(filter(lacks_room, needed), None):
         raise ClusterError(
             f"the disk of {full} is still nearly full, and the cluster needs its remaining files; enlarge "
             "the disk, or delete files of other programs"
         )
+    # A checkpoint's size is unknown until it is written, so only the cluster can tell whether it fits.
+    if _lacks_checkpoint(config):
+        has_deleted = False
+        for remedy in _expendable(
+            config, nodes, lambda path: shutil.disk_usage(path).free < CHECKPOINT_BYTES
+        ):
+            yield remedy
+            has_deleted = True
+        if not has_deleted or _lacks_checkpoint(config):
+            raise ClusterError(
+                f"a checkpoint is still missing, so do not stop any node. It needs "
+                f"{data_size(RESERVED_BYTES)} plus the size of the game data, and the disk of {nodes[0]} has "
+                f"{data_size(shutil.disk_usage(nodes[0]).free)} free; enlarge the disk, delete files of "
+                "other programs, or bring PostgreSQL back"
+            )
+
+
+def _lacks_checkpoint(config: ClusterConfig) -> bool:
+    """Whether stopping the cluster would be refused, after the same wait for a checkpoint."""
+    if not is_running(config):
+        return False
+    with suppress(ClusterError), Admin(config, Locations(config), lazy=True) as admin:
+        protect_last_copies(admin, [[node.name for node in config.nodes]])
+        return False
+    return True
+
+
+def _expendable(
+    config: ClusterConfig, needed: list[Path], is_short: Callable[[Path], bool]
+) -> Iterator[Remedy]:
+    """The history ignores `is_short`: deleting it takes a PostgreSQL that lacks nothing but space."""
+    locations = Locations(config)
+    logs = locations.log_dir
+    files = [file for file in logs.glob("*.log.1") if file.name != "operators.log.1"]  # not the audit log
+    if files and is_short(logs):
+        yield Remedy(f"the rotated log files ({_size(files)})", partial(_delete, locations, files))
+    yield from _history(config)
+    if device_of(locations.backup_dir) in map(device_of, filter(is_short, needed)):
+        for file in filter(is_short, _older_backups(config)):
+            yield Remedy(f"the backup {file.name} ({_size([file])})", partial(_delete, locations, [file]))
+        yield from _history(config)
 
 
 def _history(config: ClusterConfig) -> Iterator[Remedy]:
