@@ -75,6 +75,11 @@ def _growth(usage: HostUsage) -> Iterable[Alert]:
             "within days, and then cannot be undone; `cs-cluster status` shows how far back it reaches. "
             "Enlarge the disk, raise `history_max_bytes` if it is set, or lower `history_days`."
         )
+        if reader := usage.database.history_reader:
+            text = (
+                f"The change history exceeds its budget and can fill the disk, because PostgreSQL's {reader} "
+                "is using it. Let that program finish, or stop it; the oldest changes are then deleted."
+            )
         yield Alert("history-short", "storage", text)
 
 
