@@ -156,11 +156,8 @@ class DiskWatch:
         if (stored_feature_level(self._nodes) or 0) >= FeatureLevel.UPDATES:
             return trim_history(connection, budget, self._config.storage.history_days, room)
         # Without segments it can only go as a whole, so that is the last resort.
-        if (
-            is_urgent := room < 0
-            and read_segments(connection)[0].size > budget
-            and not find_reader(connection)
-        ):
+        is_urgent = room < 0 and read_segments(connection)[0].size > budget and not find_reader(connection)
+        if is_urgent:
             clear_history(connection)
         return is_urgent
 

@@ -130,6 +130,7 @@ def test_a_deleted_embedded_database_is_replaced():
         storage = cluster.folder / "state/test/storage"
         shutil.rmtree(storage.rename(storage.with_name("deleted")), ignore_errors=True)
         wait_for("a new database", lambda: [*storage.glob("pg*/postmaster.pid")], 30)
+        assert "was deleted or moved" in (cluster.log_dir / "storage.log").read_text()
         assert play(cluster) == {2}
         wait_for(
             "a backup", lambda: not cluster.cli("backup", str(cluster.folder / "a.backup")).returncode, 60

@@ -65,9 +65,7 @@ def remedies(config: ClusterConfig) -> Iterator[Remedy]:
     # A checkpoint's size is unknown until it is written, so only the cluster can tell whether it fits.
     if _lacks_checkpoint(config):
         has_deleted = False
-        for remedy in _expendable(
-            config, nodes, lambda path: shutil.disk_usage(path).free < CHECKPOINT_BYTES
-        ):
+        for remedy in _expendable(config, nodes, _lacks_checkpoint_room):
             yield remedy
             has_deleted = True
         if not has_deleted or _lacks_checkpoint(config):
@@ -77,6 +75,10 @@ def remedies(config: ClusterConfig) -> Iterator[Remedy]:
                 f"{data_size(shutil.disk_usage(nodes[0]).free)} free; enlarge the disk, delete files of "
                 "other programs, or bring PostgreSQL back"
             )
+
+
+def _lacks_checkpoint_room(folder: Path) -> bool:
+    return shutil.disk_usage(folder).free < CHECKPOINT_BYTES
 
 
 def _lacks_checkpoint(config: ClusterConfig) -> bool:
