@@ -207,7 +207,7 @@ def test_a_cluster_without_its_postgres_shows_what_it_waits_for(single: Cluster)
     waiting = next(line for line in lines if line.startswith("storage: "))
     assert "127.0.0.1 port 1" in waiting
     assert single.named().keys() >= {"g-n1", "storage"}
-    assert not any(name.startswith("w-") for name in single.named())
+    next(line for line in process.stdout if line.startswith("w-") and "127.0.0.1 port 1" in line)
     assert single.down() == 0
     written = [path.read_text() for path in single.log_dir.glob("*.log")] + lines
     assert not any("secret-word" in text for text in written)

@@ -63,11 +63,16 @@ def is_embedded(admin: Admin) -> bool:
     return not all(config.storage.dsn or config.storage.dsn_file for config in running)
 
 
-def is_lost(admin: Admin) -> bool:
-    """Whether the cluster cannot use its database, so that the workers must refill the new one."""
+def is_down(admin: Admin) -> bool:
+    """Whether this machine cannot use the database, or a node has reported that it cannot."""
     if is_embedded(admin):
         return not _accepts(embedded_dsn(admin.locations.storage_dir))
-    return not _is_reached(admin)
+    return read_snapshot(admin).status.storage.state == "down" or not _accepts(external_dsn(admin.config))
+
+
+def is_lost(admin: Admin) -> bool:
+    """Whether no node can use the database, so that the workers must refill the new one."""
+    return is_down(admin) and (is_embedded(admin) or not _is_reached(admin))
 
 
 def _is_reached(admin: Admin) -> bool:

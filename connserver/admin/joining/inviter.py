@@ -10,7 +10,7 @@ import msgspec
 
 from connserver import telemetry
 from connserver.admin.client import Admin
-from connserver.admin.host.archive_move import is_lost
+from connserver.admin.host.archive_move import is_down
 from connserver.admin.host.settings_file import ConfigLoader, active_text, file_state
 from connserver.admin.joining.bundle import Bundle
 from connserver.admin.joining.invitations import Invitation, Invitations
@@ -103,7 +103,7 @@ class Inviter:
         with self._admin() as admin:
             node = propose_node(admin, request.name, request.address, request.level, self._load_config)
             text = self._active_text(admin)
-            is_database_down = is_lost(admin)
+            is_database_down = is_down(admin)
         config = self._load_config(text)
         machine.bundle = bundle = Bundle(config)
         text = text if node.name in names_of(text) else with_node(text, node)

@@ -142,6 +142,7 @@ def test_a_database_that_one_node_can_use_is_not_lost(others, is_foreign, monkey
             return super().answer(command, arguments)
 
     monkeypatch.setattr(archive_move, "is_embedded", lambda admin: False)
+    monkeypatch.setattr(archive_move, "is_down", lambda admin: True)
     monkeypatch.setattr(archive_move, "read_snapshot", lambda admin: Mock(status=admin.answer("status", {})))
     assert archive_move.is_lost(CutOff(None)) == is_foreign
 
