@@ -207,7 +207,10 @@ def test_a_cluster_without_its_postgres_shows_what_it_waits_for(single: Cluster)
     waiting = next(line for line in lines if line.startswith("storage: "))
     assert "127.0.0.1 port 1" in waiting
     assert single.named().keys() >= {"g-n1", "storage"}
-    next(line for line in process.stdout if line.startswith("w-") and "127.0.0.1 port 1" in line)
+    wait_for(
+        "a waiting worker",
+        lambda: any("worker.waiting" in log.read_text() for log in single.log_dir.glob("w-*.log")),
+    )
     assert single.down() == 0
     written = [path.read_text() for path in single.log_dir.glob("*.log")] + lines
     assert not any("secret-word" in text for text in written)

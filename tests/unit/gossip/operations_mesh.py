@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any
 
+from connserver.cluster.admin_api.recovery import GroupArchive
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import (
     AdminReply,
@@ -23,6 +24,7 @@ from connserver.limits import Limits
 from connserver.protocol.ids import SPLIT_ERA, split_base_op
 from gossip.settings.tracker import StartupSettings
 from tests.simulation.cloning import built_once
+from tests.support.cluster_state import group_archive
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
 from tests.unit.gossip.model_worker import ModelWorker
@@ -80,6 +82,10 @@ class OperationsMesh(Mesh):
         statuses = [self.status(host.name) for host in self.running]
         are_served = all(group["state"] == "ready" for status in statuses for group in status["groups"])
         return are_served and not self._starts_at and not any(status["operations"] for status in statuses)
+
+    def state(self, group: int) -> GroupArchive:
+        """The archive has a new group from the moment of its split."""
+        return group_archive(era=1, view=0, op=split_base_op(group) if self.firsts else 0)
 
     def status(self, name: str = "") -> dict[str, Any]:
         """The status on a node, by default the first that runs."""
