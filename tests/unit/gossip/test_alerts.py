@@ -103,7 +103,7 @@ def test_a_hosts_forecast_reaches_status_alerts_and_metrics(mesh: Mesh) -> None:
     mesh.run(2.0)
     assert sorted(names(mesh)) == [("disk-filling", "node:n2"), ("history-short", "storage")]
     assert mesh.result("n1", "status").items() >= storage["usage"].items()
-    assert "process 7 (pg_dump)" in str(mesh.result("n1", "status")["alerts"])
+    assert "process 7 (pg_dump)" in " ".join(mesh.alerts("n1"))
     samples = cluster_samples(mesh.hosts["n2"].machine.admin_answers.cluster, [], [])
     assert ("connserver_disk_left_seconds", ("/data",), 172_800) in samples
 
