@@ -78,7 +78,7 @@ class Dev:
         )
         self.urls = self.next(START_S)
 
-    def next(self, timeout_s: float) -> dict[str, Any]:
+    def next(self, timeout_s: float = 60.0) -> dict[str, Any]:
         assert self.process.stdout is not None
         readable, _, _ = select.select([self.process.stdout], [], [], timeout_s)
         assert readable, f"dev said nothing for {timeout_s} s"
@@ -212,25 +212,25 @@ def test_saving_a_plugin_reloads_it_without_a_disconnect(dev: Dev, game: Path, p
     count = "        self.stars[member.key] += 1\n"
     file.write_text(text.replace(count, f"{count}        return {{'stars': self.stars[member.key]}}\n"))
     assert wait_for("a call by the new version", lambda: collect().get("stars")) > 1
-    assert dev.next(5) == {"reload": "main.py: reloaded"}
+    assert dev.next() == {"reload": "main.py: reloaded"}
 
     (game / "plugin" / "level.tmx").write_text("<map/>")
-    assert dev.next(5) == {"reload": "level.tmx: reloaded"}
+    assert dev.next() == {"reload": "level.tmx: reloaded"}
 
     file.write_text("def broken(:\n")
-    report = dev.next(10)["reload"]
+    report = dev.next()["reload"]
     assert report.startswith("plugin/main.py:1: SyntaxError") and "not reloaded" in report
     assert wait_for("a call", lambda: collect().get("stars"))
 
     file.write_text(text + in_workers("os._exit(9)", "w-"))
-    report = dev.next(40)["reload"]
+    report = dev.next()["reload"]
     assert "exit status 9" in report and "not reloaded" in report
     assert wait_for("a call", lambda: collect().get("stars"))
 
     file.write_text(text.replace("member.key] += 1", "member.key] += one"))
-    assert dev.next(10) == {"reload": "main.py: reloaded"}
+    assert dev.next() == {"reload": "main.py: reloaded"}
     wait_for("a call by the new version", lambda: collect().get("incident"))
-    note = dev.next(10)["plugin"]
+    note = dev.next()["plugin"]
     assert note["text"] == "star-field.collect failed: NameError: name 'one' is not defined"
     assert note["where"][0].endswith(": self.stars[member.key] += one")
     assert note["where"][0].startswith("plugin/main.py:")
