@@ -16,7 +16,7 @@ from connserver.cluster.messages import ArchiveReplacement, RestartNode, WorkerR
 from connserver.config import ClusterConfig, LocalConfig
 from connserver.errors import ClusterError
 from connserver.storage.replacement import external_dsn, replacement_file, store_replacement
-from gossip.admin.last_copies import last_copy_alerts
+from gossip.admin.last_copies import last_copy_alerts, unarchived_groups
 from gossip.effects import SendLocal
 from gossip.routing.table import table
 from gossip.settings.change import SettingsChange
@@ -158,3 +158,10 @@ def test_the_loser_of_two_moves_is_told_and_keeps_its_dsn_file(missing, tmp_path
     with pytest.raises(ClusterError, match=r"another `storage move` has chosen .*winner"):
         archive_refill.finish_replacement(cluster, "dbname=loser", Mock())
     assert not storage.dsn_file.exists()
+
+
+@pytest.mark.parametrize(("reaches_storage", "groups"), [(None, {0, 1}), (False, {0, 1}), (True, {0})])
+def test_an_idle_group_needs_a_checkpoint_unless_a_node_reaches_the_database(reaches_storage, groups):
+    known, checks = two_survivors(storage="down"), {"n2": Mock(reaches_storage=reaches_storage)}
+    cluster = Mock(states=known.states, current=known.current, groups=range(2), checks=checks)
+    assert unarchived_groups(cluster) == groups
