@@ -1,7 +1,7 @@
 """Writes a worker's checkpoint while the archive cannot restore its group, and deletes it afterwards.
 
-Invariant: a checkpoint is deleted only once the archive has a later op. Until then the log keeps every entry
-after it, so one checkpoint lasts for a whole outage.
+Invariant: an intact checkpoint is deleted only once another replaces it, or the archive has a later op. Until
+then the log keeps every entry after it, so one checkpoint lasts for a whole outage.
 """
 
 from __future__ import annotations

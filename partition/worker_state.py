@@ -37,6 +37,7 @@ from partition.serving.backup import Backup
 from partition.state_loading import LoadedState, StateLoader
 
 EXIT_QUERY_TIMEOUT_S = 1.5
+"""Leaves most of a stopping worker's time for the checkpoint."""
 
 log = telemetry.get_logger(__name__)
 

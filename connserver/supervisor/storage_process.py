@@ -42,6 +42,7 @@ STOP_TIMEOUT_S: Final = 9.0
 CHECK_INTERVAL_S: Final = 5.0
 """The interval between health checks of an external server, and between start attempts on a full disk."""
 DATA_CHECK_INTERVAL_S: Final = 2.0
+"""The interval between checks that the embedded server's data directory still exists."""
 NO_SPACE: Final = os.strerror(errno.ENOSPC)
 """The C library's text for a full disk. initdb and postgres report one only by printing it."""
 RETRY_S: Final = Backoff(0.25, CHECK_INTERVAL_S)
