@@ -55,7 +55,7 @@ def deploy_command(
     """
     from connserver.admin.deploy.plan import describe_plan, plan_deployment
     from connserver.admin.deploy.ssh import Server
-    from connserver.admin.deploy.upload import deploy
+    from connserver.admin.deploy.upload import activate, describe_update, prepare, stops_game
     from connserver.config.load import load_for_other_host
 
     if ssh_options and not ssh_options[0].startswith("-"):
@@ -70,6 +70,9 @@ def deploy_command(
         if only_print:
             return 0
         confirm("Deploy now?", yes=yes)
-        return (
-            0 if deploy(plan, server, progress, allow_deletion=allow_deletion, allow_harm=allow_harm) else 1
-        )
+        prepared = [prepare(plan, server, progress, allow_deletion=allow_deletion, allow_harm=allow_harm)]
+        for step in describe_update(prepared):
+            echo(f"  - {step}")
+        if stops_game(prepared):
+            confirm("Stop the game for this update?", yes=yes)
+        return 0 if activate(prepared, progress) else 1

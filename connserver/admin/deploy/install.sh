@@ -1,5 +1,5 @@
 # Runs one stage of a deployment from the upload that contains this script:
-#   install.sh prepare ENVIRONMENT PACKAGE...    install.sh activate ENVIRONMENT
+#   install.sh prepare ENVIRONMENT PACKAGE...    install.sh STAGE ENVIRONMENT ARGUMENT...
 set -eu
 umask 022
 upload=$(dirname "$0")
@@ -7,7 +7,7 @@ home=${upload%/uploads/*}
 stage=$1 environment=$home/environments/$2
 shift 2
 cd /
-exec </dev/null 9>>"$home/lock"
+exec 8<&0 </dev/null 9>>"$home/lock"
 if ! flock -n 9; then
   echo "Another deployment is running on the server; repeat this command when it has ended." >&2
   exit 1
@@ -68,14 +68,15 @@ install_connserver() {
 
 run_stage() {
   if [ "$stage" = prepare ]; then
-    install_packages "$@" || { rm -rf "$upload"; return 1; }
+    install_packages "$@" 3>&- || { rm -rf "$upload"; return 1; }
     install_connserver || { rm -rf "$upload" "$environment"; return 1; }
   fi
-  "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload"
+  "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload" "$@" <&8
 }
 
 # If the connection ends, `tee -p` goes on writing the log, so that no step is cut off by a broken pipe.
 trap '' HUP
 [ "$stage" != prepare ] || : >"$home/deploy.log"
-{ status=0; run_stage "$@" 2>&1 || status=$?; echo $status >"$home/status"; } | tee -p -a "$home/deploy.log"
-exit "$(cat "$home/status")"
+# The reply can contain a token, so it bypasses the log on descriptor 3.
+{ reply=$({ run_stage "$@" 2>&1 | tee -p -a "$home/deploy.log" >&4; } 3>&1); } 4>&1
+printf '%s\n' "$reply"

@@ -22,6 +22,17 @@ MANIFEST: Final = "manifest.json"
 BACKUP: Final = "restore.backup"
 """Entries of an upload, which also has a GAME."""
 
+KEEP: Final = "keep"
+"""The argument with which the last stage leaves the upload in place."""
+REPLY_MARKER: Final = "connserver-reply:"
+
+
+class Reply(Struct, frozen=True):
+    """How a stage has ended. It follows REPLY_MARKER in the last line of the output, but not of the log."""
+
+    result: str = ""
+    error: str = ""
+
 
 class Manifest(Struct, frozen=True, kw_only=True):
     """The game that an upload asks for. Paths are relative to the game's directory.

@@ -5,7 +5,9 @@ from __future__ import annotations
 import gzip
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from io import BytesIO
 from pathlib import Path
@@ -15,7 +17,17 @@ from typing import IO, Final
 import msgspec
 
 from connserver.admin.cluster_secret import generate_secret
-from connserver.admin.deploy.layout import BACKUP, GAME, LOG, MANIFEST, UPLOADS, Manifest
+from connserver.admin.deploy.layout import (
+    BACKUP,
+    GAME,
+    KEEP,
+    LOG,
+    MANIFEST,
+    REPLY_MARKER,
+    UPLOADS,
+    Manifest,
+    Reply,
+)
 from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import script
@@ -35,29 +47,97 @@ Entry = tuple[str, Path | bytes, int]
 """The name, content and mode of a file in the archive."""
 
 
-def deploy(
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A machine that has the new version, checked, in the directory `upload`."""
+
+    plan: Plan
+    server: Server
+    progress: Progress
+    upload: str
+
+    def run(self, stage: str, *arguments: str, input: bytes = b"") -> str:
+        """Run a stage of `server.main`, and return its result. Neither that nor `input` is logged.
+
+        Raises ClusterError with the stage's message.
+        """
+
+        def send(stream: IO[bytes]) -> None:
+            stream.write(input)
+
+        words = ["sh", f"{self.upload}/install.sh", stage, self.plan.environment, *arguments]
+        return _run_stage(self.server, words, self.progress, send)
+
+    def discard(self) -> None:
+        """Delete the upload. If that fails, a later deployment does it."""
+        with suppress(ClusterError):
+            self.server.run(["rm", "-rf", self.upload], self.progress.say)
+
+
+def prepare(
     plan: Plan, server: Server, progress: Progress, *, allow_deletion: bool, allow_harm: bool = False
-) -> bool:
-    """Return whether the server reports success; otherwise it has said why. Raises ClusterError."""
+) -> Prepared:
+    """Upload the game, build its environment and check it. Raises ClusterError."""
     for file in plan.secrets.values():
         if not file.exists():
             generate_secret(file)
     upload = f"{plan.home}/{UPLOADS}/{token_hex(6)}"
     entries = list(_entries(plan, allow_deletion=allow_deletion, allow_harm=allow_harm))
-    prepare = ["sh", "-c", RECEIVE, upload, "prepare", plan.environment, *plan.packages]
-    if not server.run(prepare, progress.say, partial(_send, entries, progress)):
-        raise ClusterError("the new version was not deployed; see above. Nothing that runs was changed")
+    words = ["sh", "-c", RECEIVE, upload, "prepare", plan.environment, *plan.packages]
+    try:
+        _run_stage(server, words, progress, partial(_send, entries, progress))
+    except ClusterError as error:
+        raise type(error)(f"{error}. Nothing that runs was changed") from None
+    return Prepared(plan, server, progress, upload)
+
+
+def describe_update(prepared: Sequence[Prepared]) -> Iterator[str]:
+    """Yield the steps of `activate` as sentences, with every pause. A first installation has none."""
+    yield from ()
+
+
+def stops_game(prepared: Sequence[Prepared]) -> bool:
+    """Whether `activate` stops all machines at once, because the versions cannot run side by side."""
+    return False
+
+
+def activate(prepared: Sequence[Prepared], progress: Progress, *, keep: bool = False) -> bool:
+    """Install the game on its first machine, or update the machines that run it.
+
+    Returns whether nothing is left to do; otherwise the server has said what. With `keep`, the uploads stay
+    for further stages. Raises ClusterError.
+    """
     continues = (
-        f"The server completes this deployment or undoes it by itself, and logs that in {plan.home}/{LOG}. "
-        "To see the result, deploy again"
+        "The server completes this deployment or undoes it by itself, and logs that in "
+        f"{prepared[0].plan.home}/{LOG}. To see the result, deploy again"
     )
     try:
-        return server.run(["sh", f"{upload}/install.sh", "activate", plan.environment], progress.say)
+        results = [machine.run("activate", *([KEEP] if keep else [])) for machine in prepared]
     except ConnectionLost as error:
         raise ClusterError(f"{error}. {continues}") from None
     except KeyboardInterrupt:
         progress.say(f"{continues}.")
         raise
+    return all(results)
+
+
+def _run_stage(
+    server: Server, words: Sequence[str], progress: Progress, send: Callable[[IO[bytes]], None]
+) -> str:
+    reply = Reply(error=f"the deployment has failed on {server.destination}; see above")
+
+    def receive(line: str) -> None:
+        nonlocal reply
+        _, marker, encoded = line.partition(REPLY_MARKER)
+        if marker:
+            reply = msgspec.json.decode(encoded, type=Reply)
+        else:
+            progress.say(line)
+
+    server.run(words, receive, send)
+    if reply.error:
+        raise ClusterError(reply.error)
+    return reply.result
 
 
 def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:

@@ -14,6 +14,7 @@ from connserver import system
 from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.host.deletions import deletions_at_start
 from connserver.admin.host.service import system_unit
 from connserver.config import load_cluster
@@ -33,6 +34,7 @@ def prepare(game: GameDirectory) -> None:
         if other != game.upload and time.time() - other.stat().st_mtime > ABANDONED_S:
             shutil.rmtree(other, ignore_errors=True)
     game.stage()
+    with_cluster_nodes(game)
     unit = read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
     remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)
