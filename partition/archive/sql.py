@@ -343,14 +343,21 @@ class Snapshot:
     def fixed(self) -> list[Image]:
         """Return the current state of the objects that the pending split will copy to this group."""
         assert self.comes_from is not None
-        first, last = (to_bigint(object_id(self._comes_from_first, at)) for at in (1, FIRST_LOCAL - 1))
+        return [*self._copies(self._comes_from_first, 1, FIRST_LOCAL - 1), self._groups]
+
+    def system_objects(self, first_local: int, last_local: int) -> list[Image]:
+        """Return the objects with these local ids in the group's first partition."""
+        return self._copies(self.first_partition, first_local, last_local)
+
+    def _copies(self, partition: int, first_local: int, last_local: int) -> list[Image]:
+        first, last = (to_bigint(object_id(partition, at)) for at in (first_local, last_local))
         rows = {row[0]: row for row in self._connection.execute(READ_OBJECTS, (first, last))}
         rows |= {row[0]: row for row in self._connection.execute(READ_NEWER, (first, last))}
         return [
             Image(object_id(self.first_partition, local_of(from_bigint(oid))), *rest)
             for oid, *rest in rows.values()
             if rest[-1] is not None
-        ] + [self._groups]
+        ]
 
     def batches(self, since: int = 0) -> Iterator[list[Image]]:
         """Yield the latest images in batches. Raises StorageError if the connection is lost.

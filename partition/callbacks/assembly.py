@@ -66,12 +66,11 @@ def assemble(
     still be stored in a form that the older version does not know. `running` names the plugins that the
     cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
     also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
-    conversions of releases before 0.6.0. `lenders` are like `newer`, but only for type migrations.
+    conversions of releases before 0.6.0. `lenders` are like `newer`, which takes precedence.
     """
-    listed, newer = list(plugins), list(newer)
+    listed, lenders = list(plugins), [*lenders, *newer]
     with held_warnings() as warnings:
-        table = _build(listed, newer, running, is_test, legacy)
-    lenders = [*lenders, *newer]
+        table = _build(listed, reversed(lenders), running, is_test, legacy)
     for plugin in listed:
         apply_type_migrations(plugin, lenders, table)
     for source, reason in warnings:

@@ -27,8 +27,8 @@ MAX_REMEMBERED = 32
 class Deployment:
     """One version of each plugin. `table` and `packages` are those of the latest import.
 
-    A `Plugin` instance was imported by the test, and keeps its globals. Where a version lacks the type
-    migrations of the `replaced` one, it gets them backwards. A rollback also gets the down migrations.
+    A `Plugin` instance was imported by the test, and keeps its globals. Where a version lacks the
+    migrations of the `replaced` one, it gets them backwards.
     """
 
     def __init__(
@@ -69,7 +69,12 @@ class Deployment:
         self._plugins = [each if isinstance(each, Plugin) else self._import(each) for each in sources]
         self.packages = packages_of(self._plugins)
         own = {str(migration) for plugin in self._plugins for migration in plugin.type_migrations}
-        self._newer = [each for each in self._newer if not own.issuperset(map(str, each.type_migrations))]
+        self._newer = [
+            each
+            for each in self._newer
+            if not own.issuperset(map(str, each.type_migrations))
+            or any(step.down for step in each.migrations)
+        ]
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))

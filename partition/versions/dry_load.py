@@ -51,6 +51,7 @@ class Load(Struct, frozen=True, tag=True):
     """Load the plugins in these folders, and compare the one that has `changed` with the `old` declarations.
 
     `newer`, `lenders`, `running` and `legacy` are passed to `assemble`. `budget` is None without a limit.
+    With `can_revert`, the reply is empty if the plugins need the running version's migrations back.
     """
 
     plugins: list[str]
@@ -63,6 +64,7 @@ class Load(Struct, frozen=True, tag=True):
     running: Sequence[str] = ()
     legacy: Sequence[str] = ()
     budget: MemoryBudget | None = None
+    can_revert: bool = False
 
 
 class Test(Struct, frozen=True, tag=True):
@@ -83,7 +85,6 @@ class Loaded(Struct, frozen=True):
 
     * `features`: by plugin, the feature level that it needs, and what it does that earlier releases cannot.
     * `needs_newer`: the digests of the `newer` versions and `lenders` whose migrations are used.
-    * `lacks_migrations`: the running version has type migrations that this one has not.
     * `differences`: the `Conversions.differences` of each plugin that is not a legacy version.
     """
 
@@ -92,7 +93,6 @@ class Loaded(Struct, frozen=True):
     warnings: list[str]
     features: dict[str, tuple[int, str]]
     needs_newer: list[str]
-    lacks_migrations: bool
     differences: dict[str, list[str]]
 
 
@@ -134,9 +134,11 @@ class Checker:
         except PluginLoadError as error:
             return Reply(str(error).encode(errors="backslashreplace").decode())
 
-    def _load(self, request: Load) -> Loaded:
+    def _load(self, request: Load) -> Loaded | None:
         with plugin_warnings() as warnings:
             table, newer = _import(request)
+        if request.can_revert and lacks_migrations(request.old, table):
+            return None
         if request.needs_login:
             table.require_login()
         stored = request.stored
@@ -146,9 +148,8 @@ class Checker:
             outline_of(table, stored.entities),
             self._scan.scope,
             [*warnings, *speed_warnings(table, stored.speeds)],
-            _features(table),
+            needed_features(table),
             [Path(folder).name for folder, plugin in newer.items() if table.uses_migrations_of(plugin)],
-            bool(set(request.old.migrations) - set(table.type_migrations)),
             {name: [*each.differences] for name, each in table.conversions.items() if not each.is_legacy},
         )
 
@@ -180,7 +181,18 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
         system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
 
 
-def _features(table: PluginTable) -> dict[str, tuple[int, str]]:
+def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
+    """Whether the `old` version has type migrations that these plugins lack, or schemas they cannot read."""
+    return bool(set(old.migrations) - set(table.type_migrations)) or any(
+        to not in kind.down
+        for name, kind in table.kinds.by_name.items()
+        if name in old.kinds
+        for to in range(kind.schema, old.kinds[name].schema)
+    )
+
+
+def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
+    """See `Loaded.features`."""
     handlers, kinds = (*table.declared_internals, *table.client_methods()), table.kinds.by_name.values()
     by_level = {
         FeatureLevel.CLUSTER_TIME: table.new_features

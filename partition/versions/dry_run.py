@@ -46,17 +46,15 @@ class DryRun:
         self._exchange = exchange
         self._copies = copies
 
-    def load(self, request: Load) -> Loaded:
-        """Load the plugins, and compare them with the running ones."""
+    def load(self, request: Load) -> Loaded | None:
+        """Load the plugins, and compare them with the running ones. For None, see `Load.can_revert`."""
         problem = f"the plugin was not loaded within {LOAD_TIMEOUT_S:g} s; do less work when it is imported"
         try:
-            loaded = self._ask(request, LOAD_TIMEOUT_S, problem).loaded
+            return self._ask(request, LOAD_TIMEOUT_S, problem).loaded
         except PluginLoadError as error:
             if request.budget is None or not MEMORY_ERRORS.search(str(error)):
                 raise
             raise PluginLoadError(f"{error}; {spare_for_plugins(request.budget.spare)}") from None
-        assert loaded is not None
-        return loaded
 
     def scan(self, batches: Iterable[list[Item]]) -> Verdict:
         """Test all items of the scope, however long that takes."""

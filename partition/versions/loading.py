@@ -172,6 +172,19 @@ class PluginLoader:
         """Like `staged`, for the `lenders` of all plugins."""
         return [self._copy(plugin, each, code) for plugin in plugin_set.plugins for each in plugin.lenders]
 
+    def without_unloadable_lenders(
+        self, plugin_set: PluginSet, code: Mapping[str, bytes], names: Collection[str] | None = None
+    ) -> PluginSet:
+        """Return the set in which these plugins, or all, take migrations only from versions that load."""
+        digests = plugin_set.digests
+        for plugin in (each for each in plugin_set.plugins if names is None or each.name in names):
+            for version in filter(None, (plugin.newer, *plugin.lenders)):
+                try:
+                    self._lender(self._copy(plugin, version, code))
+                except PluginLoadError:
+                    digests.discard(version.digest)
+        return plugin_set.keeping_newer(digests)
+
     def _copy(self, plugin: AttachedPlugin, version: Version, code: Mapping[str, bytes]) -> StagedPlugin:
         if self.is_blocked(version):
             raise PluginLoadError(

@@ -46,7 +46,7 @@ class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
     `newer` is the version that ran before a rollback, for as long as values may need its migrations.
-    `lenders` are further versions whose values need their type migrations: those rolled back earlier,
+    `lenders` are further versions whose values need their migrations: those rolled back earlier,
     and announced ones, which other groups run.
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
@@ -153,8 +153,15 @@ class PluginSet(Struct, frozen=True):
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
-        new = replace(plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen)
-        return self._replaced(new).with_lender(name, plugin.newer or plugin.chosen)
+        return self._replaced(replace(plugin, chosen=plugin.previous, previous=plugin.chosen)).reverting(name)
+
+    def reverting(self, name: str) -> PluginSet:
+        """Return the same revision, in which the previous version lends its migrations back."""
+        plugin = self._attached(name)
+        if plugin.previous is None:
+            return self
+        changed = self._replaced(replace(plugin, newer=plugin.previous)).with_lender(name, plugin.newer)
+        return replace(changed, revision=self.revision)
 
     def with_lender(self, name: str, version: Version | None = None) -> PluginSet:
         """Return the same revision, in which this version, or else the previous one, is a lender."""

@@ -1,27 +1,94 @@
-"""Checks the repaired plugin directories that a group loads as its last resort, without a reload."""
+"""Reads and checks the repaired plugin directories that a group loads as its last resort."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import closing
 from itertools import takewhile
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from connserver import telemetry
+from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_COUNT_S
+from connserver.plugin.package import pack
 from partition.callbacks.fixed_options import refuse_changed_options
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.stored_data import stored_data
 from partition.objects.store import Store
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.findings import with_names
-from partition.versions.compatibility.scan import Scan
+from partition.versions.compatibility.scan import Scan, Verdict
 from partition.versions.compatibility.values import GroupValues
+from partition.versions.dry_load import lacks_migrations
+from partition.versions.impact.assess import assess
 from partition.versions.impact.census import Census
+from partition.versions.impact.outline import outline_of
 from partition.versions.impact.retentions import refuse_lowered_retentions
-from partition.versions.plugin_set import PluginSet
+from partition.versions.loading import PluginLoader
+from partition.versions.plugin_set import PluginSet, Version
 
 log = telemetry.get_logger(__name__)
+
+
+def with_folders(
+    plugin_set: PluginSet,
+    folders: Mapping[str, Path],
+    loader: PluginLoader,
+    code: dict[str, bytes],
+    old: Declarations,
+) -> PluginSet:
+    """Return the set with the versions in these folders, which are added to `code`. Raises PluginLoadError.
+
+    As in a reload, the replaced versions lend their migrations back, but only if they can be imported.
+    """
+    changed = []
+    for plugin in (each for each in plugin_set.plugins if each.name in folders):
+        if any(each and loader.is_blocked(each) for each in (plugin.newer, *plugin.lenders)):
+            plugin_set = plugin_set.without_newer(plugin.name)
+        try:
+            package = pack(folders[plugin.name])
+            copy = loader.stage(package.data, str(folders[plugin.name]))
+        except (PluginLoadError, OSError):
+            continue  # the chosen version stays
+        if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
+            version = Version(copy.manifest.version, package.digest, copy.source)
+            plugin_set = plugin_set.reloaded(plugin.name, version)
+            code[package.digest] = package.data
+            changed.append(plugin.name)
+    plugin_set = loader.without_unloadable_lenders(plugin_set, code, changed)
+    if lacks_migrations(old, loader.load(plugin_set, code).table):
+        for name in changed:
+            plugin_set = plugin_set.reverting(name)
+    return loader.without_unloadable_lenders(plugin_set, code, changed)
+
+
+def check_offline(
+    store: Store, stored: PluginSet, running: PluginTable, old: Declarations, new: PluginTable
+) -> Verdict:
+    """Make the check of a reload for all plugins at once, on a copy of a group. Raises PluginLoadError.
+
+    `running` is empty if the `stored` plugins cannot be loaded.
+    """
+    store.bind(running.kinds)
+    data = stored_data(store, running, remembered=stored.fixed, now=time.time())
+    data.refuse_changed_options(new)
+    scan = Scan(old, new, data.counts)
+    with closing(GroupValues(store, running)) as values:
+        scan.test(values.all(scan.scope))
+    verdict = scan.verdict()
+    impacts = [*(with_names(impact, [store]) for impact in verdict.impacts), *verdict.dropped]
+    impacts += assess(running, outline_of(new, data.entities), data.fixed, store.snapshot())
+    return replace(verdict, impacts=impacts)
+
+
+def refuse_unattended(repaired: PluginSet, table: PluginTable, store: Store) -> None:
+    """Raise PluginLoadError if the plugins lack a migration, change a fixed option or delete data."""
+    refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
+    refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
+    table.refuse_unreadable(store)
 
 
 def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> PluginSet:
@@ -30,8 +97,7 @@ def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> Plu
     Harm is only logged, and looked for only briefly: all players of the group wait, and nobody can consent.
     """
     deadline = time.monotonic() + PLUGIN_COUNT_S
-    refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
-    refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
+    refuse_unattended(repaired, table, store)
     scan = Scan(Declarations.unpack(repaired.declarations), table, store.counts())
     with closing(GroupValues(store, PluginTable())) as values:
         scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))

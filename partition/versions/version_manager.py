@@ -24,7 +24,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginChanged,
     PluginRow,
 )
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
@@ -60,7 +60,7 @@ from partition.versions.plugin_set import (
     read_plugin_set,
     write_plugin_set,
 )
-from partition.versions.repairs import check_repaired
+from partition.versions.repairs import check_repaired, with_folders
 from partition.versions.staging import StagedPlugin, StagingFolder, with_source_paths
 
 
@@ -196,35 +196,20 @@ class VersionManager:
         except PluginLoadError:
             if plugin_set is None or not last_resort:
                 raise
-            repaired, self._repaired_code = self._read_folders(plugin_set)
-            code = {**read_code(store), **self._repaired_code}
-            self.load(self._check_repaired(repaired, code, store), code)
+            self._repaired_code = read_code(store)
+            self.load(self._repaired(plugin_set, self._repaired_code, store), self._repaired_code)
             self._unloadable = plugin_set
 
-    def _check_repaired(self, repaired: PluginSet, code: Mapping[str, bytes], store: Store) -> PluginSet:
+    def _repaired(self, plugin_set: PluginSet, code: dict[str, bytes], store: Store) -> PluginSet:
+        folders = {plugin.name: Path(plugin.chosen.folder) for plugin in plugin_set.plugins}
+        old = Declarations.unpack(plugin_set.declarations)
         with self._lock:
             try:
+                repaired = with_folders(plugin_set, folders, self._loader, code, old)
                 return check_repaired(repaired, self._loader.load(repaired, code).table, store)
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise
-
-    def _read_folders(self, plugin_set: PluginSet) -> tuple[PluginSet, dict[str, bytes]]:
-        code: dict[str, bytes] = {}
-        for plugin in plugin_set.plugins:
-            if any(each and self._loader.is_blocked(each) for each in (plugin.newer, *plugin.lenders)):
-                plugin_set = plugin_set.without_newer(plugin.name)
-            folder = plugin.chosen.folder
-            try:
-                package = pack(Path(folder))
-                copy = self._loader.stage(package.data, folder)
-            except (PluginLoadError, OSError):
-                continue  # the chosen version stays
-            if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
-                version = Version(copy.manifest.version, package.digest, folder)
-                plugin_set = plugin_set.reloaded(plugin.name, version)
-                code[package.digest] = package.data
-        return plugin_set, code
 
     def load(self, plugin_set: PluginSet | None, code: Mapping[str, bytes]) -> None:
         """Make this plugin set `current`, or the plugins of cluster.toml if it is None.
@@ -310,16 +295,18 @@ class VersionManager:
         plan, running = self.untested_plan(change, group.plugin_set, group.code), self.current
         old = declarations_of(running.table).with_history(Declarations.unpack(group.plugin_set.declarations))
         plan = replace(plan, old=old)
+        can_revert = change.action == "reload"
         while True:
+            if level() < FeatureLevel.UPDATES:  # release 0.6.0 takes migrations only from `newer`
+                plugins = tuple(replace(each, lenders=()) for each in plan.plugin_set.plugins)
+                plan = replace(plan, plugin_set=replace(plan.plugin_set, plugins=plugins))
             with self._lock:
                 copies = self._loader.staged(plan.plugin_set, plan.code)
                 request = self._load_request(plan, copies, group.stored, spare)
             with dry_run.separate_process() as exchange:
                 run = dry_run.DryRun(exchange, copies)
-                loaded = run.load(request)
-                is_revert = loaded.lacks_migrations and change.action == "reload"
-                if is_revert and (reverting := plan.plugin_set.with_lender(plan.name)) != plan.plugin_set:
-                    plan = replace(plan, plugin_set=reverting)
+                if (loaded := run.load(replace(request, can_revert=can_revert))) is None:
+                    plan, can_revert = replace(plan, plugin_set=plan.plugin_set.reverting(plan.name)), False
                     continue
                 needed, feature = loaded.features.get(plan.name, (0, ""))
                 if level() < needed:
