@@ -45,9 +45,11 @@ summarize_pip() {
   done
 }
 
+is_complete() { [ -e "$environment/.complete-$(/usr/bin/python3 -V | grep -o '3\.[0-9]*' | head -n 1)" ]; }
+
 # An environment is built in its final place, because its scripts contain their path.
 install_connserver() {
-  [ ! -e "$environment/.complete-$(/usr/bin/python3 -V | grep -o '3\.[0-9]*' | head -n 1)" ] || return 0
+  ! is_complete || return 0
   echo "Installing ConnServer into $environment"
   rm -rf "$environment"
   if [ "$(df --output=avail -m "$home" | tail -n 1)" -lt 1024 ]; then
@@ -55,9 +57,10 @@ install_connserver() {
     return 1
   fi
   quietly /usr/bin/python3 -m venv "$environment" || return
-  set -- "$upload"/connserver-*.whl
+  set -- "$environment/bin/pip" install --disable-pip-version-check --prefer-binary --no-compile --no-deps
   {
-    "$environment/bin/pip" install --disable-pip-version-check --prefer-binary --no-compile "$1[world,providers]" 2>&1
+    "$@" --require-hashes -r "$upload/requirements-world.lock" -r "$upload/requirements-providers.lock" 2>&1 &&
+      "$@" --quiet "$upload"/connserver-*.whl 2>&1
     echo $? >"$upload/pip-status"
   } | tee "$upload/output" | summarize_pip
   [ "$(cat "$upload/pip-status")" = 0 ] || { tail -n 20 "$upload/output"; return 1; }
@@ -71,7 +74,8 @@ run_stage() {
     install_packages "$@" 3>&- || { rm -rf "$upload"; return 1; }
     install_connserver || { rm -rf "$upload" "$environment"; return 1; }
   fi
-  "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload" "$@" <&8
+  "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload" "$@" <&8 || true
+  [ "$stage" != prepare ] || is_complete || rm -rf "$environment"
 }
 
 # If the connection ends, `tee -p` goes on writing the log, so that no step is cut off by a broken pipe.

@@ -14,6 +14,7 @@ GAME: Final = "game"
 ENVIRONMENTS: Final = "environments"
 UPLOADS: Final = "uploads"
 RECORD: Final = "deployed.json"
+UPDATE: Final = "update.json"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import tarfile
 import time
@@ -28,12 +29,15 @@ from connserver.admin.deploy.layout import (
     Manifest,
     Reply,
 )
+from connserver.admin.deploy.order import Facts, Step, decide, describe, needs_stop
 from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import script
-from connserver.admin.deploy.wheel import WHEEL_NAME, build_wheel
+from connserver.admin.deploy.update import Observation, carry_out
+from connserver.admin.deploy.wheel import WHEEL_NAME, build_wheel, lock_files
 from connserver.admin.operations import Progress
 from connserver.errors import ClusterError
+from connserver.plugin.requirements import requirements_of
 from connserver.util.quantities import megabytes
 
 RECEIVE: Final = (
@@ -49,14 +53,15 @@ Entry = tuple[str, Path | bytes, int]
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """A machine that has the new version, checked, in the directory `upload`."""
+    """A machine that has the checked new version in `upload`. `facts` is None without a service."""
 
     plan: Plan
     server: Server
     progress: Progress
     upload: str
+    facts: Facts | None = None
 
-    def run(self, stage: str, *arguments: str, input: bytes = b"") -> str:
+    def run(self, stage: str, *arguments: str, input: bytes = b"", prefix: str = "") -> str:
         """Run a stage of `server.main`, and return its result. Neither that nor `input` is logged.
 
         Raises ClusterError with the stage's message.
@@ -66,7 +71,7 @@ class Prepared:
             stream.write(input)
 
         words = ["sh", f"{self.upload}/install.sh", stage, self.plan.environment, *arguments]
-        return _run_stage(self.server, words, self.progress, send)
+        return _run_stage(self.server, words, lambda line: self.progress.say(prefix + line), send)
 
     def discard(self) -> None:
         """Delete the upload. If that fails, a later deployment does it."""
@@ -84,21 +89,30 @@ def prepare(
     upload = f"{plan.home}/{UPLOADS}/{token_hex(6)}"
     entries = list(_entries(plan, allow_deletion=allow_deletion, allow_harm=allow_harm))
     words = ["sh", "-c", RECEIVE, upload, "prepare", plan.environment, *plan.packages]
+    if any("git+" in line for line in requirements_of(plan.config).lines):
+        words.append("git")
     try:
-        _run_stage(server, words, progress, partial(_send, entries, progress))
+        facts = _run_stage(server, words, progress.say, partial(_send, entries, progress))
     except ClusterError as error:
         raise type(error)(f"{error}. Nothing that runs was changed") from None
-    return Prepared(plan, server, progress, upload)
+    return Prepared(plan, server, progress, upload, msgspec.json.decode(facts, type=Facts | None))
 
 
 def describe_update(prepared: Sequence[Prepared]) -> Iterator[str]:
     """Yield the steps of `activate` as sentences, with every pause. A first installation has none."""
-    yield from ()
+    if facts := _facts(prepared):
+        yield from describe(facts)
 
 
 def stops_game(prepared: Sequence[Prepared]) -> bool:
     """Whether `activate` stops all machines at once, because the versions cannot run side by side."""
-    return False
+    return needs_stop(_facts(prepared))
+
+
+def _facts(prepared: Sequence[Prepared]) -> list[Facts]:
+    if len(prepared) > 1 and (bare := [each.server.destination for each in prepared if not each.facts]):
+        raise ClusterError(f"{bare[0]} has no service to update; run `cs-cluster service install` there")
+    return [each.facts for each in prepared if each.facts]
 
 
 def activate(prepared: Sequence[Prepared], progress: Progress, *, keep: bool = False) -> bool:
@@ -107,22 +121,57 @@ def activate(prepared: Sequence[Prepared], progress: Progress, *, keep: bool = F
     Returns whether nothing is left to do; otherwise the server has said what. With `keep`, the uploads stay
     for further stages. Raises ClusterError.
     """
+    arguments = [KEEP] if keep else []
+    if len(prepared) > 1:
+        return _update_several(prepared, progress, arguments)
     continues = (
         "The server completes this deployment or undoes it by itself, and logs that in "
         f"{prepared[0].plan.home}/{LOG}. To see the result, deploy again"
     )
     try:
-        results = [machine.run("activate", *([KEEP] if keep else [])) for machine in prepared]
+        return msgspec.json.decode(prepared[0].run("activate", *arguments), type=bool)
     except ConnectionLost as error:
         raise ClusterError(f"{error}. {continues}") from None
     except KeyboardInterrupt:
         progress.say(f"{continues}.")
         raise
-    return all(results)
+
+
+def _update_several(prepared: Sequence[Prepared], progress: Progress, arguments: Sequence[str]) -> bool:
+    machines = _RemoteMachines(prepared)
+    try:
+        carry_out(decide(_facts(prepared)), machines, progress.say)
+    except KeyboardInterrupt:
+        stopped = ", and the game may be STOPPED" if stops_game(prepared) else ""
+        progress.say(f"The update is incomplete{stopped}. Deploy again to complete it.")
+        raise
+    results = [machines.run(machine, "conclude", *arguments) for machine in range(len(prepared))]
+    return all(msgspec.json.decode(result, type=bool) for result in results)
+
+
+class _RemoteMachines:
+    """The `Machines` of an update that this command coordinates. Their output begins with their name."""
+
+    def __init__(self, prepared: Sequence[Prepared]) -> None:
+        self.names: Sequence[str] = [each.server.destination for each in prepared]
+        self._prepared = prepared
+
+    def perform(self, step: Step) -> None:
+        self.run(step.machine, "step", msgspec.json.encode(step).decode())
+
+    def observe(self, machine: int) -> Observation:
+        return msgspec.json.decode(self.run(machine, "observe"), type=Observation)
+
+    def run(self, machine: int, stage: str, *arguments: str) -> str:
+        prefix = f"{self.names[machine]}: "
+        try:
+            return self._prepared[machine].run(stage, *arguments, prefix=prefix)
+        except ClusterError as error:
+            raise ClusterError(f"{prefix}{error}") from None
 
 
 def _run_stage(
-    server: Server, words: Sequence[str], progress: Progress, send: Callable[[IO[bytes]], None]
+    server: Server, words: Sequence[str], say: Callable[[str], None], send: Callable[[IO[bytes]], None]
 ) -> str:
     reply = Reply(error=f"the deployment has failed on {server.destination}; see above")
 
@@ -132,7 +181,7 @@ def _run_stage(
         if marker:
             reply = msgspec.json.decode(encoded, type=Reply)
         else:
-            progress.say(line)
+            say(line)
 
     server.run(words, receive, send)
     if reply.error:
@@ -151,6 +200,7 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
     yield from ((f"{GAME}/{name}", file, PRIVATE) for name, file in plan.secrets.items())
     if plan.connserver:
         yield WHEEL_NAME, build_wheel(plan.connserver), PUBLIC
+        yield from ((name, content, PUBLIC) for name, content in lock_files().items())
     if plan.backup is not None:
         yield BACKUP, plan.backup, PRIVATE
 
@@ -192,6 +242,8 @@ def _send(entries: list[Entry], progress: Progress, stream: IO[bytes]) -> None:
     except BrokenPipeError:
         raise
     except OSError as error:
+        if error.errno == errno.EINVAL and error.filename is None:  # a closed pipe on Windows
+            raise BrokenPipeError from None
         raise ClusterError(f"the upload has failed: {error}; deploy again once no file is changing") from None
     finally:
         progress.show("")

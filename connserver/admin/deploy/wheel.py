@@ -6,6 +6,7 @@ That works alike for a clone and for an installed wheel, and needs no build tool
 from __future__ import annotations
 
 import csv
+import re
 from base64 import urlsafe_b64encode
 from collections.abc import Iterator, Mapping
 from hashlib import sha256
@@ -15,19 +16,37 @@ from pathlib import Path
 from typing import Final
 from zipfile import ZIP_DEFLATED, ZipFile
 
+from packaging.requirements import Requirement
+
 import connserver
 from connserver.plugin.package import files_of
+from connserver.plugin.requirements import applies
 
 PACKAGES: Final = ("connserver", "gateway", "gossip", "partition")
 MODULES: Final = ("connserver_plugins.py",)
 WHEEL_NAME: Final = f"connserver-{connserver.__version__}-py3-none-any.whl"
+LOCKS: Final = ("requirements-world.lock", "requirements-providers.lock")
 _INFO: Final = f"connserver-{connserver.__version__}.dist-info"
+
+
+def lock_files() -> dict[str, bytes]:
+    """The locks of a server's libraries. A wheel has them in this package, and a clone at its top."""
+    here = Path(__file__).parent
+    folder = here if (here / LOCKS[0]).exists() else Path(connserver.__file__).parents[1]
+    return {name: (folder / name).read_bytes() for name in LOCKS}
+
+
+def locked_versions() -> dict[str, str]:
+    """The version of each library that the locks select for this Python."""
+    lines = re.findall(r"(?m)^\w[^\\\n]*", b"\n".join(lock_files().values()).decode())
+    return {each.name: str(each.specifier).lstrip("=") for each in map(Requirement, lines) if applies(each)}
 
 
 def installed_files() -> dict[str, bytes]:
     """The contents of the wheel by name, except its RECORD."""
     root = Path(connserver.__file__).parents[1]
     files = {file.relative_to(root).as_posix(): file.read_bytes() for file in _source_files(root)}
+    files |= {f"connserver/admin/deploy/{name}": content for name, content in lock_files().items()}
     requirements = "".join(f"Requires-Dist: {line}\n" for line in metadata.requires("connserver") or ())
     installed = metadata.metadata("connserver")
     extras = "".join(f"Provides-Extra: {name}\n" for name in installed.get_all("Provides-Extra", []))

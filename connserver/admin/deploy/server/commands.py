@@ -22,9 +22,9 @@ class Commands:
     python: Path
     directory: Path
 
-    def run(self, *words: str | Path) -> None:
+    def run(self, *words: str | Path, timeout_s: float = 0) -> None:
         """Run a command, and show its output, indented."""
-        with self._start(words, stderr=subprocess.STDOUT) as process:
+        with self._start(words, stderr=subprocess.STDOUT, timeout_s=timeout_s) as process:
             assert process.stdout is not None
             for line in process.stdout:
                 if PLUGINS_STAY not in line:  # a deployment changes them next
@@ -54,9 +54,14 @@ class Commands:
         line = line.replace("Confirm with --allow-harm", "To accept that, deploy with --allow-harm")
         return line.replace("Confirm with --yes", ALLOW_DELETION)
 
-    def _start(self, words: tuple[str | Path, ...], *, stderr: int) -> subprocess.Popen[str]:
+    def _start(
+        self, words: tuple[str | Path, ...], *, stderr: int, timeout_s: float = 0
+    ) -> subprocess.Popen[str]:
+        limit = (
+            ["timeout", "--verbose", f"{timeout_s:g}"] if timeout_s else []
+        )  # also ends the command's children
         return subprocess.Popen(
-            [self.python, "-P", "-u", "-m", "connserver.cli", *words],
+            [*limit, self.python, "-P", "-u", "-m", "connserver.cli", *words],
             cwd=self.directory,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

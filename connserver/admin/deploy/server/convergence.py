@@ -6,60 +6,95 @@ interrupted deployment, and undo a failed one once its files are restored.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Literal, NamedTuple
 
+from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.host.rolling import try_status
+from connserver.admin.plugins.change import GroupPlugin, all_groups, running_plugins
 from connserver.admin.plugins.consent import ALLOW_HARM, YES
 from connserver.admin.plugins.folders import plugin_name
-from connserver.config import ClusterConfig, load_cluster
+from connserver.cluster.admin_api.plugins import ListPlugins, WorkerPlugin
+from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.plugin.package import folder_digest
 from connserver.runtime.web_files.problems import public_files
 
 
-def converge_settings(commands: Commands) -> None:
+class PendingChange(NamedTuple):
+    """A command of `cs-cluster plugin` that these groups need."""
+
+    action: Literal["attach", "detach", "reload", "rollback"]
+    name: str
+    folder: Path
+    groups: list[int]
+
+
+def is_served(config: ClusterConfig) -> bool:
+    """Whether this machine runs, and sees a ready primary for each group."""
+    with Admin(config, Locations(config), lazy=True) as admin:
+        groups = status.groups if (status := try_status(admin)) else []
+    return bool(groups) and all(group.state == "ready" for group in groups)
+
+
+def read_plugins(config: ClusterConfig) -> tuple[Sequence[GroupPlugin | WorkerPlugin], list[int]]:
+    """Return the running plugins, and all groups. Without primaries, the workers' last reports must do."""
+    with Admin(config, Locations(config)) as admin:
+        groups = all_groups(admin)
+        return running_plugins(admin, groups) if is_served(config) else admin.call(
+            ListPlugins()
+        ).plugins, groups
+
+
+def plugin_changes(
+    config: ClusterConfig, game: Path, running: Sequence[GroupPlugin | WorkerPlugin], groups: Sequence[int]
+) -> list[PendingChange]:
+    """Return what leads to the plugins of `config`. Others stay, unless they came from `game`."""
+    wanted = {plugin_name(plugin.path): plugin for plugin in config.plugins}
+    deployed = [
+        row.name for row in running if row.name in wanted or Path(row.folder).is_relative_to(game.resolve())
+    ]
+    changes = []
+    for name in reversed(dict.fromkeys(deployed)):  # a plugin can need one that was attached before it
+        attached = sorted({row.group for row in running if row.name == name})
+        obsolete = [group for group in attached if name not in wanted or not wanted[name].in_group(group)]
+        changes.append(PendingChange("detach", name, game, obsolete))
+    for name, plugin in wanted.items():
+        digest, needed = folder_digest(plugin.path), [*filter(plugin.in_group, groups)]
+        rows = {row.group: row for row in running if row.name == name}
+        outdated = [group for group in needed if group in rows and rows[group].digest != digest]
+        # Unlike a reload, a rollback works while workers crash, and migrates back in release 0.6.0.
+        is_previous = all(rows[group].previous_digest == digest for group in outdated)
+        changes.append(PendingChange("rollback" if is_previous else "reload", name, plugin.path, outdated))
+        changes.append(PendingChange("attach", name, plugin.path, sorted({*needed} - rows.keys())))
+    return [change for change in changes if change.groups]
+
+
+def converge_plugins(
+    commands: Commands, *, allow_deletion: bool, allow_harm: bool, only_detach: bool = False
+) -> None:
     """Raises ClusterError."""
-    print("Applying the settings")
-    commands.run("apply", "--yes")
-
-
-def converge_game(commands: Commands, *, allow_deletion: bool = False, allow_harm: bool = False) -> None:
-    """Raises ClusterError. The web files come last, because a new page may need the new plugins."""
     config = load_cluster(commands.directory / SETTINGS)
     consent = [flag for flag, is_given in ((YES, allow_deletion), (ALLOW_HARM, allow_harm)) if is_given]
-    _converge_plugins(commands, config, consent)
+    running, groups = read_plugins(config)
+    for action, name, folder, selected in plugin_changes(config, commands.directory, running, groups):
+        verb, *arguments = {
+            "detach": ["Detaching", name],
+            "rollback": ["Reloading", name, *consent],
+            "reload": ["Reloading", name, str(folder), *consent],
+            "attach": ["Attaching", str(folder), *consent],
+        }[action]
+        if action == "detach" or not only_detach:
+            print(f"{verb} the plugin {name}")
+            option = f"--groups={'all' if selected == groups else ','.join(map(str, selected))}"
+            commands.run("plugin", action, *arguments, option)
+
+
+def converge_web_files(commands: Commands) -> None:
+    """Raises ClusterError."""
+    config = load_cluster(commands.directory / SETTINGS)
     if config.gateway.files is not None:
         print("Publishing the web files")
         commands.output("files", "publish" if public_files(config.gateway.files, config) else "unpublish")
-
-
-def _converge_plugins(commands: Commands, config: ClusterConfig, consent: list[str]) -> None:
-    groups = {route["group"] for route in commands.ask("routes")["routes"]}
-    running: dict[str, dict[int, str]] = defaultdict(dict)
-    deployed = set()
-    for row in commands.ask("plugin", "list")["plugins"]:
-        running[row["name"]][row["group"]] = row["digest"]
-        if Path(row["folder"]).is_relative_to(commands.directory.resolve()):
-            deployed.add(row["name"])
-    wanted = {plugin_name(plugin.path): plugin for plugin in config.plugins}
-    # Plugins that the operator has attached from other directories stay.
-    for name in sorted(deployed | (running.keys() & wanted.keys())):
-        if obsolete := [
-            group for group in running[name] if name not in wanted or not wanted[name].in_group(group)
-        ]:
-            print(f"Detaching the plugin {name}")
-            commands.run("plugin", "detach", name, _option(obsolete, groups))
-    for name, plugin in wanted.items():
-        digest, needed = folder_digest(plugin.path), [group for group in groups if plugin.in_group(group)]
-        if outdated := [group for group in needed if running[name].get(group, digest) != digest]:
-            print(f"Reloading the plugin {name}")
-            commands.run("plugin", "reload", name, plugin.path, _option(outdated, groups), *consent)
-        if missing := [group for group in needed if group not in running[name]]:
-            print(f"Attaching the plugin {name}")
-            commands.run("plugin", "attach", plugin.path, _option(missing, groups), *consent)
-
-
-def _option(selected: Collection[int], groups: Collection[int]) -> str:
-    return f"--groups={'all' if len(selected) == len(groups) else ','.join(map(str, sorted(selected)))}"

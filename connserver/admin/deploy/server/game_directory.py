@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from tempfile import mkdtemp
 
 import msgspec
 
@@ -26,9 +27,8 @@ class GameDirectory:
         self.upload, self.home = upload, upload.parents[1]
         self.path, self.staged = self.home / GAME, upload / GAME
         self.manifest = msgspec.json.decode((upload / MANIFEST).read_bytes(), type=Manifest)
-        self._replaced = upload / "replaced"
-        self._added: list[str] = []
-        self._record = self._switched = Record()
+        self._previous, self._switched = upload / "previous", upload / "switched"
+        self._record = Record()
         with suppress(FileNotFoundError):
             self._record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
 
@@ -54,49 +54,58 @@ class GameDirectory:
             for name in linked:
                 (self.staged / name).unlink(missing_ok=True)
 
+    @property
+    def is_switched(self) -> bool:
+        """Whether the game's directory has the staged files."""
+        return self._switched.exists()
+
     def switch(self) -> None:
-        """Move the staged files in, and the obsolete ones out."""
-        secrets = self.manifest.secrets
-        names = [name for name in _names(self.staged) if name not in secrets]
+        """Put the staged files in, and take the obsolete ones out. This can follow `restore`, or itself."""
+        new, secrets = self._staged_record(), self.manifest.secrets
+        names = sorted({*self._record.files, *new.files} - {*secrets})
         # Recorded first, so that a deployment after a power failure knows which files are not the server's.
-        settings = [*self._record.settings, self.manifest.files[SETTINGS]]
-        self._write_record(Record(sorted({*self._record.files, *names}), settings))
+        self._write_record(Record(names, [*self._record.settings, *new.settings]))
+        if not self._previous.exists():
+            copy = Path(mkdtemp(dir=self.upload))
+            for name in names:
+                if (self.path / name).is_file():
+                    _link(self.path / name, copy / name)
+            copy.replace(self._previous)
         for name in secrets:
             if not os.path.lexists(self.path / name):
                 _move(self.staged / name, self.path / name)
-        for name in sorted({*self._record.files} - {*names, *secrets}):
-            if (self.path / name).is_file():
-                _move(self.path / name, self._replaced / name)
-                self._remove_empty_directories(name)
-        system.sync_disks()  # the content of a file must be on disk before its new name is
-        for name in sorted(names, key=lambda name: name == SETTINGS):
-            self._replace(name)
-        system.sync_disks()
-        self._switched = Record(sorted(names), settings[-1:])
+        self._mirror(self.staged, new.files)
+        self._switched.mkdir(exist_ok=True)
 
     def commit(self) -> None:
         """Record that the staged game is the deployed one."""
-        self._write_record(self._switched)
+        self._write_record(self._staged_record())
 
     def restore(self) -> None:
-        """Undo `switch`, also a partial one. Secrets stay."""
-        while self._added:
-            name = self._added.pop()
-            (self.path / name).unlink(missing_ok=True)
-            self._remove_empty_directories(name)
-        for name in sorted(_names(self._replaced), key=lambda name: name == SETTINGS):
-            _move(self._replaced / name, self.path / name)
-        system.sync_disks()
+        """Undo `switch`, also a partial one or that of another process. Secrets stay."""
+        if self._previous.exists():
+            self._mirror(self._previous, _names(self._previous))
+        if self.is_switched:
+            self._switched.rmdir()
 
-    def _replace(self, name: str) -> None:
-        new, current = self.staged / name, self.path / name
-        if not current.exists():
-            self._added.append(name)
-        elif current.samefile(new):
-            return
-        else:
-            _link(current, self._replaced / name)
-        _move(new, current)
+    def _staged_record(self) -> Record:
+        """The staged cluster.toml differs from the uploaded one if it has got the cluster's nodes."""
+        settings = {self.manifest.files[SETTINGS], digest_of(self.staged / SETTINGS)}
+        return Record(sorted({*_names(self.staged)} - {*self.manifest.secrets}), sorted(settings))
+
+    def _mirror(self, source: Path, names: list[str]) -> None:
+        for name in sorted({*self._record.files} - {*names}):
+            if (self.path / name).is_file():
+                (self.path / name).unlink()
+                self._remove_empty_directories(name)
+        system.sync_disks()  # the content of a file must be on disk before its new name is
+        for name in sorted(names, key=lambda name: name == SETTINGS):
+            current, link = self.path / name, self.upload / "link"
+            if not (current.exists() and current.samefile(source / name)):
+                link.unlink(missing_ok=True)
+                _link(source / name, link)
+                _move(link, current)
+        system.sync_disks()
 
     def _remove_empty_directories(self, name: str) -> None:
         with suppress(OSError):
@@ -106,6 +115,7 @@ class GameDirectory:
     def _write_record(self, record: Record) -> None:
         with replacing(self.home / RECORD) as stream:
             stream.write(msgspec.json.encode(record))
+        self._record = record
 
 
 def _names(directory: Path) -> list[str]:

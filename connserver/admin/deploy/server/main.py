@@ -6,17 +6,20 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from connserver import system
-from connserver.admin.deploy.layout import KEEP, REPLY_MARKER, Reply
+from connserver.admin.deploy.layout import KEEP, LOG, REPLY_MARKER, Reply
+from connserver.admin.deploy.order import Step
 from connserver.admin.deploy.server import membership
-from connserver.admin.deploy.server.activation import activate
+from connserver.admin.deploy.server.activation import activate, conclude, link_program
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import prepare
+from connserver.admin.deploy.server.steps import ThisMachine
 from connserver.errors import ConnServerError
 
 REPLY_DESCRIPTOR: Final = 3
@@ -27,20 +30,31 @@ def main(stage: str, upload: Path, arguments: Sequence[str]) -> Reply:
     try:
         reply = Reply(_run(stage, GameDirectory(upload), arguments))
     except (ConnServerError, OSError) as error:
-        print(f"Failed: {error}")
+        with suppress(OSError), (upload.parents[1] / LOG).open("a", encoding="utf-8") as log:
+            log.write(f"Failed: {error}\n")  # the developer's command prints it
         reply = Reply(error=str(error))
-    if (stage == "prepare" and reply.error) or (stage == "activate" and KEEP not in arguments):
+    if (stage == "prepare" and reply.error) or (stage in ("activate", "conclude") and KEEP not in arguments):
         shutil.rmtree(upload, ignore_errors=True)
     return reply
 
 
 def _run(stage: str, game: GameDirectory, arguments: Sequence[str]) -> str:
-    if stage == "prepare":
-        prepare(game)
-        return ""
-    if stage == "activate":
-        return "complete" if activate(game) else ""
-    return membership.STAGES[stage](game, arguments)
+    result: object = None
+    match stage:
+        case "prepare":
+            result = prepare(game)
+        case "activate":
+            result = activate(game)
+        case "step":
+            ThisMachine(game).perform(msgspec.json.decode(arguments[0], type=Step))
+            link_program(game)
+        case "observe":
+            result = ThisMachine(game).observe()
+        case "conclude":
+            result = conclude(game)
+        case _:
+            return membership.STAGES[stage](game, arguments)
+    return msgspec.json.encode(result).decode()
 
 
 if __name__ == "__main__":

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -12,15 +14,18 @@ import psutil
 
 from connserver import system
 from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
+from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
+from connserver.admin.deploy.server.steps import begin_update, service_of
+from connserver.admin.deploy.wheel import locked_versions
 from connserver.admin.host.deletions import deletions_at_start
-from connserver.admin.host.service import system_unit
 from connserver.config import load_cluster
 from connserver.config.load import load_for_other_host
-from connserver.config.service_unit import read_unit
 from connserver.errors import ClusterError
+from connserver.plugin.requirements import installed_version
+from connserver.util.files import replace_file
 
 COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
 """Marks a Python environment that has all its libraries. It is never changed afterwards, but must be rebuilt
@@ -28,14 +33,14 @@ once an upgrade of the system has replaced its Python."""
 ABANDONED_S: Final = 86_400
 
 
-def prepare(game: GameDirectory) -> None:
-    """Raises ClusterError or ConfigError if the game must not be activated."""
+def prepare(game: GameDirectory) -> Facts | None:
+    """Return None if there is no service to update. Raises an error if the game must not be activated."""
     for other in game.upload.parent.iterdir():
         if other != game.upload and time.time() - other.stat().st_mtime > ABANDONED_S:
             shutil.rmtree(other, ignore_errors=True)
     game.stage()
     with_cluster_nodes(game)
-    unit = read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
+    unit = service_of(game)
     remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)
     if not Path(sys.prefix, COMPLETE).exists():
@@ -47,17 +52,19 @@ def prepare(game: GameDirectory) -> None:
         deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
     if deletions and not game.manifest.allow_deletion:
         raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")
+    return begin_update(game, unit) if unit else None
 
 
 def remove_other_environments(folder: Path, new: Path, serving: Path | None) -> None:
     """Before a change of the environment, keep only those of these two Pythons and of running processes.
 
-    Deployments that fail therefore leave only one behind.
+    Deployments that fail therefore leave only one behind. An incomplete one is removed in any case.
     """
     commands = (process.info["cmdline"] for process in psutil.process_iter(["cmdline"]))
     programs = [new, serving or new, *(Path(command[0]) for command in commands if command)]
-    for environment in folder.iterdir() if new != serving else ():
-        if not any(program.is_relative_to(environment) for program in programs):
+    for environment in folder.iterdir():
+        is_spare = new == serving and (environment / COMPLETE).exists()
+        if not is_spare and not any(program.is_relative_to(environment) for program in programs):
             (environment / COMPLETE).unlink(missing_ok=True)
             shutil.rmtree(environment, ignore_errors=True)
 
@@ -66,10 +73,18 @@ def _complete_environment(game: GameDirectory, commands: Commands) -> None:
     from connserver.storage.account import current_account
     from connserver.storage.programs import find_programs
 
-    # The previous plugins keep running in this environment until they are reloaded.
+    locked = locked_versions()
     if (game.path / SETTINGS).exists():
-        commands.output("install", game.path, check=False)
+        # With their libraries, the previous plugins run here, which avoids a stop. Their pins must not last.
+        replace_file(pins := game.upload / "pins.txt", "\n".join(map("==".join, locked.items())))
+        install = [sys.executable, "-P", "-m", "connserver.cli", "install", str(game.path)]
+        subprocess.run(
+            install, env={**os.environ, "PIP_CONSTRAINT": str(pins)}, capture_output=True, check=False
+        )
     commands.run("install", "--quiet", game.staged)
+    for name, version in locked.items():
+        if (installed := installed_version(name)) != version:
+            print(f"Note: the game's libraries need {name} {installed}; ConnServer was tested with {version}")
     print("Downloading PostgreSQL, unless the server has it")
     find_programs(current_account(), game.upload)
     system.sync_disks()

@@ -1,0 +1,185 @@
+"""Finds the facts on which the order of an update depends, and refuses one that the game data forbids."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from connserver import system
+from connserver.admin.backup.write import wait_until_archived
+from connserver.admin.client import Admin
+from connserver.admin.deploy.layout import SETTINGS
+from connserver.admin.deploy.order import Facts
+from connserver.admin.deploy.server.convergence import is_served, plugin_changes, read_plugins
+from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.rehearsal import Findings, Rehearsal, passes_probe
+from connserver.admin.host import service
+from connserver.admin.host.database import existing_database, is_running
+from connserver.admin.host.libraries import declaring_folders
+from connserver.admin.host.rolling import try_status
+from connserver.admin.host.settings import on_this_host, refuse_full_stop
+from connserver.admin.plugins.change import Change, roll_out
+from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
+from connserver.admin.plugins.folders import pack_folder
+from connserver.admin.polling import until
+from connserver.cluster.feature_levels import KNOWN, stored_feature_level
+from connserver.config import ClusterConfig, Locations, is_one_machine, load_cluster
+from connserver.config.differences import differences
+from connserver.config.serialization import from_text, to_text
+from connserver.config.service_unit import ServiceUnit
+from connserver.errors import ClusterError, ConnServerError
+from connserver.plugin.requirements import Requirements, installed_version, requirements_of
+from connserver.supervisor.node_settings import read_settings
+
+ANSWER_TIMEOUT_S: Final = 20.0
+
+
+def is_service_running(game: GameDirectory) -> bool:
+    """Whether commands reach the service, which they do not if it keeps crashing or has invalid settings."""
+    with suppress(ConnServerError):
+        config = load_cluster(game.path / SETTINGS)
+        with Admin(config, Locations(config), lazy=True) as admin:
+            has_settled = until(
+                admin.clock, lambda: not is_running(config) or try_status(admin), ANSWER_TIMEOUT_S
+            )
+        return bool(has_settled) and is_running(config)
+    return False
+
+
+def feature_level(config: ClusterConfig) -> int:
+    """The level of this machine's nodes."""
+    folder = config.local.state_dir / config.cluster.name
+    return stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN
+
+
+def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
+    """Raises ClusterError if the staged game cannot follow the running one."""
+    with game.with_own_files():
+        config = load_cluster(game.staged / SETTINGS)
+        if feature_level(config) > KNOWN:
+            raise ClusterError(
+                "the server has finished an upgrade to a later ConnServer; deploy with that one"
+            )
+        facts = Facts(
+            machines=1 if is_one_machine(config.nodes) else len({node.host for node in config.nodes}),
+            nodes=len(config.nodes),
+            is_running=is_service_running(game),
+            changes_environment=unit.python != Path(sys.executable),
+        )
+        if facts.is_running:
+            facts = _with_settings(facts, game, config, unit)
+            changes = plugin_changes(config, game.path, *read_plugins(config))
+            if not facts.changes_environment and len(changes) < 2:
+                return facts  # a single change is checked as it is made
+        print("Checking the plugins against the game data")
+        try:
+            findings = run_rehearsal(game, config, unit.account)
+        except ConnServerError as error:
+            if facts.changes_environment and is_served(config):
+                raise
+            print(f"  Skipped, since this deployment may be the repair: {error}")
+            return facts
+        return _with_findings(facts, findings, game, config, unit.python)
+
+
+def _with_settings(facts: Facts, game: GameDirectory, config: ClusterConfig, unit: ServiceUnit) -> Facts:
+    running = next(iter(read_settings(Locations(config).cluster_dir).values()))
+    in_place = on_this_host(from_text(to_text(config).replace(str(game.staged), str(game.path))), running)
+    refuse_full_stop(changes := differences(running, in_place))
+    return replace(
+        facts,
+        changes_settings=bool(changes),
+        changes_unit=service.unit(running, unit.account) != service.unit(in_place, unit.account),
+        adds_login=running.auth.provider != config.auth.provider == "plugin",
+    )
+
+
+def _with_findings(
+    facts: Facts, findings: Findings, game: GameDirectory, config: ClusterConfig, old: Path
+) -> Facts:
+    # Handlers can import a library later, so it is not enough that the plugins load.
+    declared = Requirements(declaring_folders(game.path)).named
+    facts = replace(
+        facts,
+        needs_finish=findings.level > feature_level(config),
+        old_runs_in_new=findings.stored_loads and all(installed_version(each.name) for _, each in declared),
+    )
+    if not facts.old_runs_in_new:
+        facts = replace(
+            facts,
+            new_runs_in_old=not facts.needs_finish
+            and passes_probe(old, "libraries", (each.name for _, each in requirements_of(config).named))
+            and passes_probe(old, "plugins", (plugin.path for plugin in config.plugins)),
+            old_reads_settings=passes_probe(old, "settings", [config.file]),
+        )
+    is_live = facts.is_running and facts.new_runs_in_old
+    if is_live and not findings.stored_loads and (findings.lacks_lender or findings.refusal):
+        _check_in_workers(game, config)
+        return replace(facts, may_keep_environment=True)
+    if refusal := findings.refusal.removesuffix(UNCHANGED):
+        remedy = (
+            ". The version that has the migrations back does not load with the new libraries, so declare "
+            "them in this version too"
+        )
+        raise ClusterError(refusal.replace(f"{game.staged}/", "") + (remedy if findings.lacks_lender else ""))
+    _require_consent(game, findings.risks)
+    if findings.start_refusal and not is_live:
+        raise ClusterError(
+            f"the new libraries need a stop, after which the game would not start: {findings.start_refusal}. "
+            "Change the libraries in a deployment that neither adds nor moves plugins, and deletes no data"
+        )
+    return facts
+
+
+def _check_in_workers(game: GameDirectory, config: ClusterConfig) -> None:
+    """Make the check of `plugin check` for each plugin, since only workers have the migrations back."""
+    with Admin(config, Locations(config)) as admin:
+        for each in plugin_changes(config, game.path, *read_plugins(config)):
+            if each.action in ("reload", "rollback"):
+                package = pack_folder(each.folder) if each.action == "reload" else None
+                change = Change(action=each.action, name=each.name, package=package, folder=str(each.folder))
+                _require_consent(game, roll_out(admin, change, each.groups, dry_run=True).risks)
+
+
+def _require_consent(game: GameDirectory, risks: Risks) -> None:
+    if flags := risks.missing_flags(yes=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm):
+        options = " ".join(flags).replace(YES, "--allow-deletion")
+        raise ClusterError("\n".join([*risks.describe_losses(), f"To accept that, deploy with {options}"]))
+
+
+def run_rehearsal(
+    game: GameDirectory, config: ClusterConfig, account_name: str, python: Path | None = None
+) -> Findings:
+    """See `Rehearsal`. Raises ClusterError or StorageError if it gives no result."""
+    if (account := system.find_account(account_name)) is None:
+        raise ClusterError(f"the service's account {account_name} does not exist; create it")
+    with existing_database(config) as dsn:
+        if is_served(config):
+            with Admin(config, Locations(config)) as admin:
+                wait_until_archived(admin, dsn)
+        request = Rehearsal(
+            config=to_text(config), dsn=dsn, game=str(game.path.resolve()), python=str(python or "")
+        )
+        process = subprocess.run(
+            [sys.executable, "-P", "-Xutf8", "-m", Rehearsal.__module__],
+            input=msgspec.json.encode(request),
+            user=account.uid,
+            group=account.gid,
+            extra_groups=system.group_ids(account),
+            cwd="/",
+            env={"PATH": os.defpath},
+            capture_output=True,
+            check=False,
+        )
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(process.stdout, type=Findings)
+    reason = process.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    reason = reason or system.describe_exit(process.returncode)
+    raise ClusterError(f"the plugins could not be checked against the game data: {reason}")

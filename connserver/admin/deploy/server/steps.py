@@ -1,0 +1,252 @@
+"""Performs the steps of an update on this machine, in either direction."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from connserver.admin.client import Admin
+from connserver.admin.deploy.layout import SETTINGS, UPDATE, UPGRADE_BACKUP
+from connserver.admin.deploy.order import Action, Facts, Step
+from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.deploy.server.convergence import (
+    converge_plugins,
+    converge_web_files,
+    is_served,
+    plugin_changes,
+    read_plugins,
+)
+from connserver.admin.deploy.server.facts import find_facts, is_service_running, run_rehearsal
+from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.outcome import (
+    POLL_INTERVAL_S,
+    certificate_check,
+    has_certificate,
+    job_alerts,
+)
+from connserver.admin.deploy.update import Observation
+from connserver.admin.host.last_copy import protect_last_copies
+from connserver.admin.host.readiness import READY_TIMEOUT_S
+from connserver.admin.host.secret_access import hand_over_secrets
+from connserver.admin.host.service import system_unit, unit_name
+from connserver.admin.polling import until
+from connserver.config import ClusterConfig, Locations, load_cluster
+from connserver.config.load import load_for_other_host
+from connserver.config.service_unit import ServiceUnit, read_unit
+from connserver.errors import ClusterError, ConnServerError
+from connserver.util.files import replacing
+
+JOURNAL_LINES: Final = 12
+OBSERVE_TIMEOUT_S: Final = 30.0
+"""Longer than a failover, and than workers wait before their last resort."""
+
+
+class Before(Struct, frozen=True, kw_only=True):
+    """The state in which the preparation of `upload` found this machine. `digests` are those of plugins."""
+
+    upload: str
+    facts: Facts
+    python: str
+    digests: set[str]
+    had_certificate: bool
+    job_alerts: dict[str, str]
+
+
+def service_of(game: GameDirectory) -> ServiceUnit | None:
+    """The game's service, as it is installed now."""
+    return read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
+
+
+def begin_update(game: GameDirectory, unit: ServiceUnit) -> Facts:
+    """Check an update, and record what its steps need. That supersedes any other unfinished one."""
+    facts, old = find_facts(game, unit), Commands(unit.python, game.path)
+    plugins = read_plugins(load_cluster(game.path / SETTINGS))[0] if facts.is_running else []
+    before = Before(
+        upload=game.upload.name,
+        facts=facts,
+        python=str(unit.python),
+        digests={plugin.digest for plugin in plugins},
+        had_certificate=has_certificate(old),
+        job_alerts=job_alerts(old),
+    )
+    with replacing(game.home / UPDATE) as stream:
+        stream.write(msgspec.json.encode(before))
+    return facts
+
+
+class ThisMachine:
+    """The `Machines` of an update that `begin_update` has recorded."""
+
+    names: Sequence[str] = ("the server",)
+
+    def __init__(self, game: GameDirectory) -> None:
+        self.before = msgspec.json.decode((game.home / UPDATE).read_bytes(), type=Before)
+        if self.before.upload != game.upload.name:  # the lock is released between two stages
+            raise ClusterError("another deployment has begun on the server; deploy again when it has ended")
+        self._game = game
+        self._old = Commands(Path(self.before.python), game.path)
+        self._new = Commands(Path(sys.executable), game.path)
+
+    @property
+    def _config(self) -> ClusterConfig:
+        return load_cluster(self._game.path / SETTINGS)
+
+    @property
+    def _unit(self) -> ServiceUnit:
+        if (unit := service_of(self._game)) is None:
+            raise ClusterError("the service was removed during the deployment; deploy again")
+        return unit
+
+    @property
+    def _installed(self) -> Commands:
+        """The commands of the environment that the service uses now."""
+        return Commands(self._unit.python, self._game.path)
+
+    def perform(self, step: Step) -> None:
+        """See `Machines`."""
+        try:
+            self._perform(step.action, self._old if step.is_undo else self._new, is_undo=step.is_undo)
+        except (ConnServerError, OSError) as error:
+            raise ClusterError(str(error)) from None
+
+    def _perform(self, action: Action, target: Commands, *, is_undo: bool) -> None:
+        game = self._game
+        match action:
+            case Action.BACKUP:
+                self._back_up()
+            case Action.CHECK:  # players have kept writing since the preparation
+                find_facts(game, self._unit)
+            case Action.FILES:
+                self._move_files(is_undo=is_undo)
+            case Action.RESTART:
+                self._restart(target)
+            case Action.RESTART_IF_LOADABLE:
+                self._restart_if_loadable(target)
+            case Action.FINISH:
+                target.output("upgrade", "--finish", "--yes")
+            case Action.UNIT:
+                self._ensure_service()
+            case Action.SETTINGS:
+                self._apply_settings(needs_certificate=self.before.had_certificate and not is_undo)
+            case Action.PLUGINS | Action.DETACH:
+                converge_plugins(
+                    self._new,
+                    allow_deletion=game.manifest.allow_deletion and not is_undo,
+                    allow_harm=game.manifest.allow_harm,
+                    only_detach=action is Action.DETACH,
+                )
+            case Action.WEB:
+                converge_web_files(self._new)
+            case Action.STOP:
+                self._stop()
+            case Action.START:
+                start_service(target, self._unit.account)
+            case Action.AWAIT:
+                if not self._serves_within(READY_TIMEOUT_S):
+                    raise ClusterError("the game is not served after its start; see `cs-cluster logs` there")
+
+    def _back_up(self) -> None:
+        print(f"Taking a backup, {(file := self._game.home / UPGRADE_BACKUP)}")
+        with suppress(ClusterError):  # an interrupted deployment can leave settings that it does not know
+            self._old.output("backup", file)
+            return
+        try:
+            self._new.output("backup", file)
+        except ClusterError as error:
+            if is_service_running(self._game):
+                raise
+            print(f"  Skipped, since this deployment may be the repair: {error}")
+
+    def _move_files(self, *, is_undo: bool) -> None:
+        if is_undo:
+            self._game.restore()
+        else:
+            self._game.switch()
+            hand_over_secrets(config := self._config, Locations(config).owner, print)
+
+    def _restart(self, target: Commands) -> None:
+        print(f"Restarting with {target.python.parents[1]}")
+        if not is_service_running(self._game):
+            start_service(target, self._unit.account)
+        target.run("upgrade", "--yes")
+
+    def _restart_if_loadable(self, target: Commands) -> None:
+        if run_rehearsal(self._game, self._config, self._unit.account, target.python).stored_loads:
+            self._restart(target)
+            return
+        print(
+            f"Keeping the environment {self._unit.python.parents[1]}: workers still import code that needs "
+            "its libraries, such as a later version for its migrations back. To end that, deploy a version "
+            "that has those migrations, or that declares those libraries"
+        )
+        self._ensure_service()
+
+    def _ensure_service(self) -> None:
+        """Start the service if it is down, and restart it if it needs another unit, as for a low port."""
+        commands, account = self._installed, self._unit.account
+        wanted = commands.output("service", "install", "--print", "--account", account)
+        if not is_service_running(self._game) or system_unit(self._config).read_text("utf-8") != wanted:
+            start_service(commands, account)
+            commands.output("upgrade", "--yes")  # waits until the next machine may restart
+
+    def _apply_settings(self, *, needs_certificate: bool) -> None:
+        require_certificate = certificate_check(self._config, is_required=needs_certificate)
+        self._ensure_service()
+        print("Applying the settings")
+        self._installed.run("apply", "--yes")
+        require_certificate()
+
+    def _stop(self) -> None:
+        print("Stopping the service")
+        if is_service_running(self._game) and is_served(config := self._config):
+            with Admin(config, Locations(config), lazy=True) as admin:
+                protect_last_copies(admin, [[node.name for node in config.nodes]], print)
+        if subprocess.run(["systemctl", "stop", self._unit.name], check=False).returncode:
+            raise ClusterError(f"`systemctl stop {self._unit.name}` has failed; see its message above")
+
+    def _serves_within(self, timeout_s: float) -> bool:
+        return is_service_running(self._game) and bool(
+            until(time, lambda: is_served(self._config), timeout_s, POLL_INTERVAL_S)
+        )
+
+    def observe(self, machine: int = 0) -> Observation:
+        """See `Machines`."""
+        if not self._serves_within(OBSERVE_TIMEOUT_S):
+            return Observation()
+        game = self._game
+        plugins, groups = read_plugins(self._config)
+        pending = plugin_changes(load_for_other_host(game.staged / SETTINGS), game.path, plugins, groups)
+        outdated = {
+            (each.name, group) for each in pending if each.action != "attach" for group in each.groups
+        }
+        current = (each for each in plugins if (each.name, each.group) not in outdated)
+        return Observation(
+            is_serving=True,
+            new_plugins=sorted({each.name for each in current if each.digest not in self.before.digests}),
+            old_plugins=sorted({name for name, _ in outdated}),
+            has_new_files=game.is_switched,
+            has_new_environment=self._installed != self._old,
+        )
+
+
+def start_service(commands: Commands, account: str) -> None:
+    """Install the service for an environment, and start or restart it. Raises ClusterError."""
+    print("Starting the service")
+    try:
+        # systemd would wait for ever for workers that cannot load their plugins.
+        commands.run("service", "install", "--yes", "--account", account, timeout_s=3 * READY_TIMEOUT_S)
+    except ClusterError:
+        name = unit_name(load_for_other_host(commands.directory / SETTINGS))
+        with suppress(OSError):
+            subprocess.run(
+                ["journalctl", f"--unit={name}", f"--lines={JOURNAL_LINES}", "-qocat"], check=False
+            )
+        raise

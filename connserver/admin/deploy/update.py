@@ -1,0 +1,171 @@
+"""Carries out the steps of an update, and undoes them if one fails. All effects go through `Machines`.
+
+A single server runs this itself. For several, it runs on the developer's machine.
+
+Invariant: what a failure's message says about the serving version was observed afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Protocol
+
+from msgspec import Struct
+
+from connserver.admin.deploy.order import RESTARTS, Action, Step, on_each
+from connserver.config.differences import listed
+from connserver.errors import ClusterError
+
+
+class Observation(Struct, frozen=True, kw_only=True):
+    """What runs, as one machine sees it. Plugins that the update does not change are in neither list."""
+
+    is_serving: bool = False
+    new_plugins: Sequence[str] = ()
+    old_plugins: Sequence[str] = ()
+    has_new_files: bool = False
+    has_new_environment: bool = False
+
+
+class Machines(Protocol):
+    """The machines of an update, by their index in `names`. Both methods raise ClusterError."""
+
+    names: Sequence[str]
+
+    def perform(self, step: Step) -> None:
+        """Carry out a step. One that fails may have been done in part."""
+
+    def observe(self, machine: int) -> Observation:
+        """Report what runs."""
+
+
+def carry_out(steps: Sequence[Step], machines: Machines, say: Callable[[str], None]) -> None:
+    """Raises ClusterError, with the version that serves, if a step fails."""
+    for count, step in enumerate(steps, 1):
+        try:
+            machines.perform(step)
+        except ClusterError as error:
+            say(f"Failed: {error}")
+            recovery = _Recovery(machines, say)
+            recovery.run(steps[:count], steps[count:])
+            sentences = [str(error).rstrip("."), *_describe_state(_observe(machines), machines.names)]
+            if recovery.problems:
+                sentences.append(f"Not everything could be repaired: {recovery.problems[0].rstrip('.')}")
+                sentences.append("See `cs-cluster status` on the server, and deploy again")
+            raise ClusterError(". ".join(sentences)) from None
+
+
+class _Recovery:
+    """Leads the machines that still answer to the previous version or, if that cannot serve, to the new."""
+
+    def __init__(self, machines: Machines, say: Callable[[str], None]) -> None:
+        self.problems: list[str] = []
+        self._machines = machines
+        self._say = say
+        self._observed = _observe(machines)
+        self._reachable = sorted(self._observed, key=lambda machine: not self._observed[machine].is_serving)
+
+    def run(self, attempted: Sequence[Step], remaining: Sequence[Step]) -> None:
+        actions = [*dict.fromkeys(step.action for step in attempted)]
+        if Action.START in actions and any(each.new_plugins for each in self._observed.values()):
+            # Players have written data since the start, and no running version could check the way back.
+            self._say("Continuing, because the new version already serves")
+            self._attempt(*dict.fromkeys(step.action for step in remaining), among=remaining)
+            return
+        self._say("Returning to the previous version")
+        has_started = (
+            self._undo_stop(actions) if Action.STOP in actions else self._undo_live(actions, attempted)
+        )
+        if not has_started and not any(each.is_serving for each in _observe(self._machines).values()):
+            self._say("Starting the new version, because the previous one does not serve")
+            self._attempt(Action.STOP, Action.FILES, Action.START, Action.AWAIT)
+
+    def _undo_stop(self, actions: Sequence[Action]) -> bool:
+        """Return whether the previous version has started."""
+        if Action.START in actions:
+            self._attempt(Action.STOP, is_undo=True)
+        self._attempt(Action.FILES, Action.START, is_undo=True)
+        if not self._attempt(Action.AWAIT, is_undo=True):
+            return False
+        self._attempt(Action.SETTINGS, Action.PLUGINS, Action.WEB, is_undo=True)
+        return True
+
+    def _undo_live(self, actions: Sequence[Action], attempted: Sequence[Step]) -> bool:
+        """Undo the actions in reverse, as far as the game data allows. Returns False if a restart fails."""
+        if Action.FILES in actions and not self._attempt(Action.FILES, is_undo=True):
+            self._attempt(Action.FILES)
+            return False
+        restarted = [step for step in reversed(attempted) if step.action in RESTARTS]
+        # The previous plugins need their environment back first, if they had to leave before it.
+        if Action.RESTART_IF_LOADABLE in actions and not self._restart(Action.RESTART, restarted):
+            return False
+        for action in reversed(actions):
+            if action in (Action.WEB, Action.SETTINGS, Action.UNIT):
+                self._attempt(action, is_undo=True)
+            elif action in (Action.PLUGINS, Action.DETACH) and not self._attempt(
+                Action.PLUGINS, is_undo=True
+            ):
+                if Action.SETTINGS in actions[: actions.index(action)]:  # the new plugins may need them
+                    self._attempt(Action.FILES, Action.SETTINGS)
+                break
+            elif action is Action.FINISH and action is not actions[-1]:
+                break
+            elif action is Action.RESTART:
+                # Workers keep importing a version that was rolled back, if the data needs its migrations.
+                return self._restart(
+                    Action.RESTART_IF_LOADABLE if Action.PLUGINS in actions else action, restarted
+                )
+        return True
+
+    def _restart(self, action: Action, restarted: Sequence[Step]) -> bool:
+        """Give up at the first failure, because a second stopped machine would end the majority."""
+        machines = [step.machine for step in restarted if step.machine in self._reachable]
+        return all(map(self._succeeds, on_each(machines, action, is_undo=True)))
+
+    def _attempt(self, *actions: Action, is_undo: bool = False, among: Sequence[Step] | None = None) -> bool:
+        """Perform the actions wherever they apply, and return whether all have succeeded."""
+        count = len(self.problems)
+        for action in actions:
+            is_once = action in (Action.AWAIT, Action.FINISH, Action.PLUGINS, Action.WEB)
+            for step in on_each(self._reachable[:1] if is_once else self._reachable, action, is_undo=is_undo):
+                if is_once or among is None or step in among:
+                    self._succeeds(step)
+        return len(self.problems) == count
+
+    def _succeeds(self, step: Step) -> bool:
+        try:
+            self._machines.perform(step)
+        except ClusterError as error:
+            self._say(f"Failed: {error}")
+            self.problems.append(str(error))
+            return False
+        return True
+
+
+def _observe(machines: Machines) -> dict[int, Observation]:
+    observed = {}
+    for machine in range(len(machines.names)):
+        with suppress(ClusterError):
+            observed[machine] = machines.observe(machine)
+    return observed
+
+
+def _describe_state(observed: Mapping[int, Observation], names: Sequence[str]) -> list[str]:
+    serving = {names[machine]: each for machine, each in observed.items() if each.is_serving}
+    if not serving:
+        return ["The game is NOT serving" if len(observed) == len(names) else "The game may NOT be serving"]
+    seen = next(iter(serving.values()))
+    if seen.new_plugins and seen.old_plugins:
+        text = (
+            f"The game is serving with the new version of {listed(seen.new_plugins)}, and the previous one "
+            f"of {listed(seen.old_plugins)}"
+        )
+    elif seen.new_plugins or (seen.has_new_files and not seen.old_plugins):
+        text = "The new version is serving" + ("" if seen.has_new_files else ", with the previous settings")
+    else:
+        text = "The previous version is serving" + (", with the new files" if seen.has_new_files else "")
+    if upgraded := [name for name, each in serving.items() if each.has_new_environment]:
+        text += f", in the new environment on {listed(upgraded)}"
+    missing = [name for name in names if name not in serving]
+    return [text, f"It does not answer on {listed(missing)}"] if missing else [text]
