@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from connserver import system
-from connserver.admin.host.secret_access import access_problem, renewal_problem, secret_files
+from connserver.admin.host.secret_access import access_problem, existing_secrets, renewal_problem
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
@@ -107,7 +107,7 @@ def exposed_secrets(config: ClusterConfig) -> Finding:
 def unreadable_secrets(config: ClusterConfig) -> Finding:
     """Note the secrets that the cluster's account cannot read, unless its unit gives it more groups."""
     owner = Locations(config).owner
-    return Finding(note=access_problem(secret_files(config), owner) or renewal_problem(config, owner))
+    return Finding(note=access_problem(existing_secrets(config), owner) or renewal_problem(config, owner))
 
 
 def copy_problem(config: ClusterConfig) -> Finding:

@@ -17,6 +17,7 @@ from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.load import SECRET_FILE
 from connserver.config.locations import CERTIFICATES
+from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError, StorageError
 from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as, owner_of
@@ -90,9 +91,8 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
         *astuple(config.local.secrets),
         folder / SECRET_FILE,
         folder / CERTIFICATES,  # authorities issue only a few certificates a week for one domain
-        *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
-        *(config.auth.secret_file, config.storage.dsn_file, config.backup.rclone_config_file),
-        *config.alerts.files,
+        *(config.gateway.files, config.auth.secret_file),
+        *secret_files(config),
     ]
     preserved = {path.resolve() for path in configured if path is not None and path.exists()}
     for path in _files(folder):

@@ -10,25 +10,17 @@ from pathlib import Path
 from connserver import system
 from connserver.admin.output_files import write_errors
 from connserver.config import ClusterConfig
+from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError
 from connserver.util.accounts import acting_as, name_of
 from connserver.util.files import Owner, give_file, resolve
 
 
-def secret_files(config: ClusterConfig) -> set[Path]:
+def existing_secrets(config: ClusterConfig) -> set[Path]:
     """Return the existing secrets and certificates that the processes of this host read."""
     from connserver.plugin.secret_cipher import key_file
 
-    files = (
-        key_file(config),
-        config.storage.dsn_file,
-        config.auth.secret_file if config.auth.provider in ("hmac", "jwt") else None,
-        config.gateway.tls_certificate_file,
-        config.gateway.tls_key_file,
-        config.backup.rclone_config_file,
-        *config.alerts.files,
-    )
-    return {file for file in files if file is not None and os.path.exists(file)}  # noqa: PTH110 - never raises
+    return set(filter(os.path.exists, (key_file(config), *secret_files(config))))
 
 
 def access_problem(files: Collection[Path], owner: Owner) -> str:
@@ -95,7 +87,7 @@ def hand_over_secrets(config: ClusterConfig, owner: Owner, say: Callable[[str], 
 
     Files elsewhere keep their owner, because other programs may use them.
     """
-    for file in _unreadable(secret_files(config), owner):
+    for file in _unreadable(existing_secrets(config), owner):
         with write_errors(file):
             real = resolve(file)
             if real.is_relative_to(resolve(config.file.parent)) and give_file(real, owner):

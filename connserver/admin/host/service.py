@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from connserver import system
 from connserver.admin.host.ports import listening_ports
-from connserver.admin.host.secret_access import hand_over_secrets, require_access, secret_files
+from connserver.admin.host.secret_access import existing_secrets, hand_over_secrets, require_access
 from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
@@ -228,7 +228,7 @@ def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None]
     if (account := system.find_account(name)) is None:
         raise ClusterError(f"the account {name} cannot be created: {problem}")
     hand_over_secrets(config, owner := Owner(account.uid, account.gid), say)
-    require_access(secret_files(config), owner)
+    require_access(existing_secrets(config), owner)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
     try:
         check = subprocess.run(

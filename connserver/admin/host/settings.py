@@ -21,7 +21,7 @@ from connserver.admin.host.readiness import (
     processes_of,
     why_not_ready,
 )
-from connserver.admin.host.secret_access import require_access, secret_files
+from connserver.admin.host.secret_access import existing_secrets, require_access
 from connserver.admin.polling import Waiting, follow
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.cluster.admin_api.topology import (
@@ -162,7 +162,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     """
     folder, number = admin.locations.cluster_dir, change.replaces
     running = read_settings(folder)
-    new_files = secret_files(change.config).difference(*map(secret_files, running.values()))
+    new_files = existing_secrets(change.config).difference(*map(existing_secrets, running.values()))
     require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
     protect_last_copies(admin, [[node] for node in change.nodes])

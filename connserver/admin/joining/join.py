@@ -24,7 +24,7 @@ import zmq
 from connserver.admin.host.database import require_database
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import file_faults
-from connserver.admin.host.secret_access import hand_over_secrets, require_access, secret_files
+from connserver.admin.host.secret_access import existing_secrets, hand_over_secrets, require_access
 from connserver.admin.joining.messages import (
     Admission,
     Admit,
@@ -237,7 +237,7 @@ def _check_machine(config: ClusterConfig, welcome: Welcome, say: Callable[[str],
         raise ConfigError(faults)
     refuse_taken_endpoints(config)
     owner = Locations(config).owner
-    require_access(secret_files(config), owner)
+    require_access(existing_secrets(config), owner)
     try:
         require_database(welcome.dsn or config.storage.dsn, "join", owner)
     except StorageError as error:

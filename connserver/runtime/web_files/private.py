@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver.config import ClusterConfig
+from connserver.config.secret_files import secret_files
 
 CONFIGURATION: Final = "configuration"
 SECRET: Final = "a secret"
@@ -37,14 +38,8 @@ class PrivateFiles:
     or "" if it may be served."""
 
     def __init__(self, config: ClusterConfig) -> None:
-        secrets = {
-            config.auth.secret_file,
-            config.gateway.tls_key_file,
-            config.storage.dsn_file,
-            config.backup.rclone_config_file,
-            *config.alerts.files,
-            *astuple(config.local.secrets),
-        }
+        secrets = {*secret_files(config), config.auth.secret_file} - {config.gateway.tls_certificate_file}
+        secrets |= {config.gateway.tls_key_file, *astuple(config.local.secrets)}  # one file can hold both
         self._files = {path: SECRET for path in secrets if path is not None}
         self._files |= dict.fromkeys((config.file, config.file.with_name("local.toml")), CONFIGURATION)
         state = config.local.state_dir
