@@ -1,7 +1,9 @@
-"""`cs-cluster deploy`: takes the game to a server, and updates it there."""
+"""`cs-cluster deploy`: takes the game to its servers, and updates it there."""
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
 
 import click
@@ -12,7 +14,7 @@ from connserver.cli.output import TerminalProgress, echo
 
 @click.command("deploy")
 @click.argument("destination", metavar="USER@HOST")
-@click.argument("ssh_options", nargs=-1, metavar="[-- SSH OPTIONS]")
+@click.argument("further", nargs=-1, metavar="[USER@HOST]... [-- SSH OPTIONS]")
 @click.option(
     "--from",
     "backup",
@@ -20,7 +22,11 @@ from connserver.cli.output import TerminalProgress, echo
     metavar="BACKUP",
     help="Restore the game data from this file, on a server that has none.",
 )
-@click.option("--force", is_flag=True, help="Replace a cluster.toml that was edited on the server.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Replace a cluster.toml that was edited on the server, or start a new game for a domain in use.",
+)
 @click.option("--allow-deletion", is_flag=True, help="Accept settings and plugins that delete game data.")
 @click.option("--allow-harm", is_flag=True, help="Accept plugins that harm live data; see `plugin check`.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -29,7 +35,7 @@ from connserver.cli.output import TerminalProgress, echo
 def deploy_command(
     context: click.Context,
     destination: str,
-    ssh_options: tuple[str, ...],
+    further: tuple[str, ...],
     backup: Path | None,
     force: bool,
     allow_deletion: bool,
@@ -37,7 +43,7 @@ def deploy_command(
     yes: bool,
     only_print: bool,
 ) -> int:
-    """Deploy the game to a Debian or Ubuntu server over SSH.
+    """Deploy the game to Debian or Ubuntu servers over SSH.
 
     The first deployment installs this version of ConnServer and the game's libraries, runs `check
     --production`, and starts the game as a systemd service. HTTPS and backups follow from [https] and
@@ -47,32 +53,39 @@ def deploy_command(
     version keeps serving. The server's game data and secrets are never replaced. The command can be
     interrupted and repeated.
 
+    With three machines, any one may fail. An empty machine joins the others, and replaces one that is down
+    and left out. No other machine is ever removed.
+
     \b
     Examples:
       cs-cluster deploy root@play.example.com
+      cs-cluster deploy root@203.0.113.1 root@203.0.113.2 root@203.0.113.3
       cs-cluster deploy admin@203.0.113.7 -- -i server.pem -p 2222
       cs-cluster deploy root@play.example.com --from game.backup
     """
-    from connserver.admin.deploy.plan import describe_plan, plan_deployment
+    from connserver.admin.deploy.execution import Execution
+    from connserver.admin.deploy.machines import describe_deployment, plan_machines
     from connserver.admin.deploy.ssh import Server
-    from connserver.admin.deploy.upload import activate, describe_update, prepare, stops_game
+    from connserver.config.differences import listed
     from connserver.config.load import load_for_other_host
 
-    if ssh_options and not ssh_options[0].startswith("-"):
-        raise click.UsageError("specify one server; options for ssh follow after --")
+    others = [*takewhile(lambda word: not word.startswith("-"), further)]
+    servers = [Server(each, further[len(others) :]) for each in (destination, *others)]
     config = load_for_other_host(Path(context.find_root().obj["cluster"] or "cluster.toml"))
-    server = Server(destination, ssh_options)
     with TerminalProgress() as progress:
-        plan = plan_deployment(config, server, backup, force=force, show=progress.show)
-        echo(f"To deploy {config.cluster.name} to {destination} ({plan.server.system}):")
-        for step in describe_plan(plan):
+        deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
+        systems = ", ".join(sorted({plan.server.system for plan in deployment.plans.values()}))
+        echo(f"To deploy {config.cluster.name} to {listed([*deployment.plans])} ({systems}):")
+        for step in describe_deployment(deployment):
             echo(f"  - {step}")
         if only_print:
             return 0
         confirm("Deploy now?", yes=yes)
-        prepared = [prepare(plan, server, progress, allow_deletion=allow_deletion, allow_harm=allow_harm)]
-        for step in describe_update(prepared):
-            echo(f"  - {step}")
-        if stops_game(prepared):
-            confirm("Stop the game for this update?", yes=yes)
-        return 0 if activate(prepared, progress) else 1
+        execution = Execution(
+            deployment=deployment,
+            progress=progress,
+            confirm=partial(confirm, yes=yes),
+            allow_deletion=allow_deletion,
+            allow_harm=allow_harm,
+        )
+        return 0 if execution.run() else 1

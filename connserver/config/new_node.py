@@ -6,7 +6,7 @@ from itertools import count
 
 from connserver.config.ports import node_ports
 from connserver.config.schema import ClusterConfig, Endpoint, NodeConfig
-from connserver.util.addresses import is_wildcard
+from connserver.util.addresses import is_loopback, is_wildcard
 
 
 def new_node(config: ClusterConfig, name: str, host: str, port: int | None, groups: int) -> NodeConfig:
@@ -22,7 +22,9 @@ def new_node(config: ClusterConfig, name: str, host: str, port: int | None, grou
     default = NodeConfig(name=name).gossip_port
     gateways = []
     for gateway in first.gateways:
-        near = gateway.host if is_wildcard(gateway.host) else host
+        # A gateway accepts plaintext, so one that is private on the first machine must be so on all.
+        is_private = gateway.loopback and not is_loopback(host)
+        near = gateway.host if is_private or is_wildcard(gateway.host) else host
         free = next(number for number in count(gateway.port) if number not in taken)
         gateways.append(Endpoint(near, free))
         taken.add(free)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.config import ClusterConfig
+from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.plugin.package import files_of, folder_digest
 from connserver.plugin.requirements import requirements_of
@@ -65,12 +66,7 @@ def _library_files(config: ClusterConfig) -> Iterator[Path]:
 
 def _secret_files(config: ClusterConfig) -> dict[str, Path]:
     """A path outside the game's directory names a file that the operator has put on the server."""
-    files = (
-        *(config.auth.secret_file, config.storage.dsn_file, config.backup.rclone_config_file),
-        *config.alerts.files,
-        *(config.gateway.tls_certificate_file, config.gateway.tls_key_file),
-    )
-    return {name: file for file in filter(None, files) if (name := _inside(config, file))}
+    return {name: file for file in secret_files(config) if (name := _inside(config, file))}
 
 
 def _relative(config: ClusterConfig, path: Path) -> str:

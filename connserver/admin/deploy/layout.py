@@ -41,12 +41,14 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `secrets`: files that are created if they are missing, and never replaced or removed.
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
+    * `is_joining`: the machine gets the game from its cluster, and only the environment from this upload.
     """
 
     files: dict[str, str]
     secrets: list[str]
     allow_deletion: bool
     allow_harm: bool = False
+    is_joining: bool = False
 
 
 class Record(Struct, frozen=True):
@@ -57,6 +59,15 @@ class Record(Struct, frozen=True):
 
     files: list[str] = field(default_factory=list)
     settings: list[str] = field(default_factory=list)
+
+
+class JoinOrder(Struct, frozen=True):
+    """An invitation, the address of the machine that uses it, and the record of the one that gave it."""
+
+    endpoint: str
+    token: str
+    host: str
+    record: Record
 
 
 def digest_of(file: Path) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver import __version__
+from connserver.admin.deploy.cluster_settings import settings_digest
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, digest_of
 from connserver.admin.deploy.ssh import Server
@@ -18,24 +20,40 @@ from connserver.admin.deploy.wheel import installed_files
 from connserver.admin.host.ports import listening_ports
 from connserver.admin.host.production_settings import setting_faults
 from connserver.config import ClusterConfig, is_one_machine
+from connserver.config.groups import groups_without_setting
 from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError
 from connserver.runtime.web_files.problems import files_note
 from connserver.util.quantities import counted, megabytes
+from connserver.util.text_file import decode_text
 
 PACKAGES: Final = ("ca-certificates", "python3-venv")
 MAX_LISTED: Final = 5
 
 
+@dataclass(frozen=True, slots=True)
+class Release:
+    """The version to deploy, read once for all machines. `settings` is the text of its cluster.toml."""
+
+    config: ClusterConfig
+    settings: str
+    files: GameFiles
+    digests: dict[str, str]
+    connserver: dict[str, bytes]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """One deployment.
+    """The deployment to one machine.
 
     * `digests`: of all public files. `changed` are those to upload, and `removed` those to delete.
     * `secrets`: the ones that the server lacks. The cluster secret may have to be created first.
     * `environment`: names the Python environment with this ConnServer and the game's libraries.
     * `connserver`: the files of ConnServer if that environment must be built, else empty.
     * `backup`: the file to restore.
+    * `groups`: the number of partition groups.
+    * `changes_settings`: whether the developer's part of cluster.toml differs from the server's.
+    * `is_joining`: the machine gets only its environment, and the game from the cluster.
     """
 
     config: ClusterConfig
@@ -48,6 +66,9 @@ class Plan:
     environment: str
     connserver: dict[str, bytes]
     backup: Path | None
+    groups: int
+    changes_settings: bool
+    is_joining: bool
 
     @property
     def home(self) -> str:
@@ -69,16 +90,12 @@ class Plan:
 def plan_deployment(
     config: ClusterConfig, server: Server, backup: Path | None, *, force: bool, show: Callable[[str], None]
 ) -> Plan:
-    """Raises ClusterError if the game cannot be deployed there. `force` discards edits on the server."""
-    from connserver.storage.backup_file import has_signature
+    """Survey a single machine, and plan its part. Raises ClusterError."""
+    return plan_machine(read_release(config, show), survey(server, config.cluster.name), backup, force=force)
 
-    if not is_one_machine(config.nodes):
-        raise ClusterError(
-            f"{config.file.name} has nodes on several machines, and `deploy` is for one; use `cs-cluster "
-            "plugin reload`, `files publish`, `apply` and `upgrade` on them"
-        )
-    if backup is not None and not has_signature(backup):
-        raise ClusterError(f"{backup} is not a backup; name a file that `cs-cluster backup` has written")
+
+def read_release(config: ClusterConfig, show: Callable[[str], None]) -> Release:
+    """Raises ClusterError if a file cannot be deployed."""
     show("Reading the game's files")
     try:
         files = game_files(config)
@@ -86,10 +103,22 @@ def plan_deployment(
     except OSError as error:
         raise ClusterError(f"{error.filename} cannot be read: {error.strerror}") from None
     show("")  # ssh may ask for a password
-    found = survey(server, config.cluster.name)
-    _refuse_conflicts(config, found, backup, None if force else digests[SETTINGS])
-    connserver = installed_files()
-    environment = _environment_name(connserver, [digests[name] for name in files.libraries])
+    return Release(config, decode_text(config.file.read_bytes()), files, digests, installed_files())
+
+
+def plan_machine(
+    release: Release, found: Survey, backup: Path | None = None, *, force: bool, is_joining: bool = False
+) -> Plan:
+    """Raises ClusterError if the game cannot be deployed there. `force` discards edits on the server."""
+    config, files, digests = release.config, release.files, release.digests
+    if not is_joining:
+        _refuse_conflicts(config, found, backup)
+        if not force:
+            _refuse_edited_settings(release, found)
+    _refuse_taken_ports(config, found)
+    environment = _environment_name(release.connserver, [digests[name] for name in files.libraries])
+    has_groups = "partition_groups" in tomllib.loads(release.settings).get("cluster", {})
+    initial_groups = config.cluster.partition_groups if has_groups else groups_without_setting(config)
     return Plan(
         config=config,
         server=found,
@@ -99,37 +128,51 @@ def plan_deployment(
         removed=sorted(
             (found.files.keys() & found.record.files) - {*digests, *files.secrets, *files.compiled}
         ),
-        secrets=_missing_secrets(config, files, found, is_restoring=backup is not None),
+        secrets={} if is_joining else _missing_secrets(config, files, found, is_restoring=backup is not None),
         environment=environment,
-        connserver={} if environment in found.environments else connserver,
-        backup=backup,
+        connserver={} if environment in found.environments else release.connserver,
+        backup=None if is_joining else backup,
+        groups=found.cluster.groups or initial_groups,
+        changes_settings=settings_digest(release.settings) != settings_digest(found.settings),
+        is_joining=is_joining,
     )
 
 
-def _refuse_conflicts(
-    config: ClusterConfig, server: Survey, backup: Path | None, settings: str | None
-) -> None:
-    """`settings` is the digest of the new cluster.toml, or None if it may replace an edited one."""
-    name = config.cluster.name
-    # The server's own check is authoritative, but comes minutes later. A local.toml can change its result.
-    if "local.toml" not in server.files:
-        if faults := [each.message for each in setting_faults(config)]:
-            raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
-        _refuse_taken_ports(config, server)
+def _refuse_conflicts(config: ClusterConfig, server: Survey, backup: Path | None) -> None:
+    from connserver.storage.backup_file import has_signature
+
+    if not is_one_machine(config.nodes) and not server.cluster.is_networked:
+        raise ClusterError(
+            f"{config.file.name} has nodes on several machines, but `deploy` assigns those itself; remove "
+            "`host` from [[nodes]], and name the machines in the command"
+        )
+    # The server's check is authoritative, but comes minutes later. Its own settings can change the result.
+    has_own_settings = "local.toml" in server.files or server.cluster.is_networked
+    if not has_own_settings and (faults := [each.message for each in setting_faults(config)]):
+        raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
+    if backup is not None and not has_signature(backup):
+        raise ClusterError(f"{backup} is not a backup; name a file that `cs-cluster backup` has written")
     if backup is not None and server.has_data and server.command:
         raise ClusterError(
-            f"the server already has game data of {name}, which `deploy` never replaces; deploy without "
-            '--from, or see "Restore a backup" in the manual'
+            f"the server already has game data of {config.cluster.name}, which `deploy` never replaces; "
+            'deploy without --from, or see "Restore a backup" in the manual'
         )
-    if settings and server.files.get(SETTINGS) not in (None, settings, *server.record.settings):
+
+
+def _refuse_edited_settings(release: Release, server: Survey) -> None:
+    """On several machines, the changes that come with growing the cluster are no edits."""
+    known = {None, release.digests[SETTINGS], settings_digest(release.settings), *server.record.settings}
+    has_only_grown = server.cluster.is_networked and settings_digest(server.settings) in known
+    if server.files.get(SETTINGS) not in known and not has_only_grown:
         raise ClusterError(
-            f"{HOME_PREFIX}{name}/{GAME}/{SETTINGS} was edited on the server, and this would undo that. Make "
-            "the same edits here if you need them, and deploy with --force"
+            f"{HOME_PREFIX}{release.config.cluster.name}/{GAME}/{SETTINGS} was edited on the server, and "
+            "this would undo that. Make the same edits here if you need them, and deploy with --force"
         )
 
 
 def _refuse_taken_ports(config: ClusterConfig, server: Survey) -> None:
-    if server.command or not (taken := sorted(listening_ports(config) & server.ports)):
+    taken = sorted(listening_ports(config) & server.ports)
+    if server.command or "local.toml" in server.files or not taken:
         return
     remedy = _other_games(config, server) or "Stop the program that uses it, or choose other ports."
     ports = ", ".join(map(str, taken))
@@ -141,7 +184,9 @@ def _other_games(config: ClusterConfig, server: Survey) -> str:
         return ""
     return (
         f"It runs {_listed(server.others)}, and {config.cluster.name} would be a separate game, with its own "
-        "data and ports. If you have changed `name` under [cluster], change it back."
+        "data and ports. If you have changed `name` under [cluster], change it back. Only one game "
+        'on a server can obtain certificates, which needs port 80; see "Two games on one server" in the '
+        "manual."
     )
 
 
@@ -171,8 +216,6 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     is_first = not plan.server.command
     if plan.changes_environment:
         yield f"Install ConnServer {__version__} and the game's libraries in {plan.home}."
-    if plan.changes_environment and not is_first:
-        yield "Take a backup, then restart the game. Players wait for a few seconds, and stay logged in."
     if plan.changed:
         size = megabytes(sum(plan.files.public[name].stat().st_size for name in plan.changed))
         yield f"Upload {counted(len(plan.changed), 'file')} ({size}): {_listed(plan.changed)}."
@@ -186,22 +229,33 @@ def describe_plan(plan: Plan) -> Iterator[str]:
         yield f"Restore the game data in {plan.backup}."
     if is_first:
         data = ", with the game data that is already there" if plan.server.has_data else ""
+        data = data or ("" if plan.backup else ", as a new game without data")
         yield f"Install and start the service connserver-{plan.config.cluster.name}{data}."
     else:
-        yield "Apply the settings, reload, attach or detach plugins, and publish the web files, as needed."
+        yield "Work out the order of the update, and show it."
+    if plan.changes_environment and not is_first:
+        yield "Take a backup, and restart the game. Players wait for a few seconds, and stay logged in."
     if others := _other_games(plan.config, plan.server):
         yield f"Share the server. {others}"
-    if SETTINGS in plan.changed:
+    if plan.server.cluster.is_networked:
+        yield f"Use the cluster's nodes and gateways, not the [[nodes]] in {plan.config.file.name}."
+    if plan.changes_settings:
         yield from _describe_settings(plan.config)
 
 
 def _describe_secrets(plan: Plan) -> Iterator[str]:
+    key, download = plan.config.file.with_name(SECRET_FILE), f"download {plan.home}/{GAME}/{SECRET_FILE}"
+    if SECRET_FILE in plan.server.files and not key.exists():
+        yield f"Note: a restore needs {SECRET_FILE}, which is not here. Unless you have a copy, {download}."
     for name, file in plan.secrets.items():
         if file.exists():
             yield f"Upload the secret {name}."
         else:
-            yield f"Generate {name} in this directory, and upload it. Keep it: a restore needs it."
-    for name, file in {SECRET_FILE: plan.config.file.with_name(SECRET_FILE), **plan.files.secrets}.items():
+            yield (
+                f"Generate {name} in this directory, and upload it. Keep it: a restore needs it. If this "
+                f"directory is temporary, as in CI, {download}."
+            )
+    for name, file in {SECRET_FILE: key, **plan.files.secrets}.items():
         if name in plan.server.files and file.is_file() and digest_of(file) != plan.server.files[name]:
             remedy = "A restore needs it, so download" if name == SECRET_FILE else "To change it, overwrite"
             yield f"Keep the server's {name}, which differs from yours. {remedy} {plan.home}/{GAME}/{name}."

@@ -6,17 +6,19 @@ input.
 
 from __future__ import annotations
 
+import errno
 import re
 import shlex
 import subprocess
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import IO, Final
 
 from connserver.errors import ClusterError
 
 SSH_FAILED: Final = 255
 NEEDS_PASSWORD: Final = 77
+KEEPALIVE: Final = ("-oConnectTimeout=30", "-oServerAliveInterval=15", "-oServerAliveCountMax=4")
+"""These follow the user's options, because `ssh` takes the first value that it gets."""
 AS_ROOT: Final = (
     '[ "$(id -u)" = 0 ] && exec "$@"; '
     f'sudo -n true 2>/dev/null || exit {NEEDS_PASSWORD}; exec sudo -n -H "$@"'
@@ -25,6 +27,22 @@ AS_ROOT: Final = (
 
 class ConnectionLost(ClusterError):
     """`ssh` could not connect, or its connection has ended. It has printed the reason."""
+
+
+def quote_answer(output: bytes) -> str:
+    """Quote what a server has printed before or instead of a script's output, such as "login as admin"."""
+    words = output.partition(b"\0")[0].decode(errors="replace").split()
+    return f"it answers {' '.join(words)[-300:]!r}" if words else ""
+
+
+def _feed(stream: IO[bytes], send: Callable[[IO[bytes]], None]) -> None:
+    """If `ssh` has ended, its exit status has the reason. Windows reports a closed pipe as EINVAL."""
+    try:
+        with stream:
+            send(stream)
+    except OSError as error:
+        if not isinstance(error, BrokenPipeError) and error.errno != errno.EINVAL:
+            raise
 
 
 class Server:
@@ -36,6 +54,7 @@ class Server:
                 f"{destination!r} is not a destination for ssh; write it like root@example.com"
             )
         self.destination = destination
+        self.host = destination.rpartition("@")[2]
         self._options = options
 
     def read(self, script: str, *arguments: str) -> bytes:
@@ -43,7 +62,8 @@ class Server:
         with self._start(["sh", "-s", "--", *arguments]) as process:
             output, _ = process.communicate(script.encode())
         if not self._succeeded(process):
-            raise ClusterError(f"{self.destination} cannot be inspected; it must run Debian or Ubuntu")
+            reason = quote_answer(output) or "it must run Debian or Ubuntu"
+            raise ClusterError(f"{self.destination} cannot be inspected; {reason}")
         return output
 
     def run(
@@ -56,8 +76,7 @@ class Server:
         with self._start(words) as process:
             assert process.stdin is not None and process.stdout is not None
             try:
-                with suppress(BrokenPipeError), process.stdin:  # the exit status has the reason
-                    send(process.stdin)
+                _feed(process.stdin, send)
                 for line in process.stdout:
                     say(line.decode(errors="replace").rstrip())
             except BaseException:
@@ -68,7 +87,7 @@ class Server:
     def _start(self, words: Sequence[str]) -> subprocess.Popen[bytes]:
         remote = shlex.join(["sh", "-c", AS_ROOT, "sh", *words])
         # A terminal, which the user's configuration can request, would garble the binary input.
-        command = ["ssh", *self._options, "-T", "--", self.destination, remote]
+        command = ["ssh", *self._options, *KEEPALIVE, "-T", "--", self.destination, remote]
         try:
             return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except FileNotFoundError:

@@ -2,21 +2,55 @@
 
 from __future__ import annotations
 
+import json
 import re
-from dataclasses import dataclass
+import tomllib
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from connserver.admin.deploy.layout import GAME, HOME_PREFIX, SETTINGS, Record
-from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.ssh import Server, quote_answer
+from connserver.cluster.states import GONE
+from connserver.config import ClusterConfig, NodeConfig, is_one_machine
+from connserver.config.shared import with_shared
 from connserver.errors import ClusterError
+from connserver.util.text_file import decode_text
 
 MARKER: Final = b"\0connserver-survey\0"
 """Separates the survey from what the user's shell prints at its start."""
 OLDEST_PYTHON: Final = (3, 11)
 SUPPORTED: Final = "use Debian 12, Ubuntu 24.04 or a later release"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterView:
+    """What a server knows of its cluster.
+
+    * `id`, `groups`: from its stored placement.
+    * `number`, `nodes`: the version of its newest settings, and the names and addresses that they list.
+    * `node`: its own, or None if it was removed.
+    * `live`, `replicas`: the nodes that are not down, and those of each group. Empty unless its node runs.
+    """
+
+    id: str = ""
+    groups: int = 0
+    number: int = 0
+    nodes: tuple[NodeConfig, ...] = ()
+    node: NodeConfig | None = None
+    live: Collection[str] = ()
+    replicas: Collection[Collection[str]] = ()
+
+    @property
+    def is_networked(self) -> bool:
+        """Whether the cluster has several machines, or is ready for them."""
+        return bool(self.nodes) and not is_one_machine(self.nodes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +63,8 @@ class Survey:
     * `files`: the digest of each file in the game's directory.
     * `others`: the names of the other clusters that have a service.
     * `ports`: the TCP ports on which any program listens.
+    * `identity`: equal only in surveys of the same machine.
+    * `settings`: the text of its cluster.toml. `domain` is the one in its local.toml, if any.
     """
 
     system: str
@@ -40,6 +76,12 @@ class Survey:
     files: dict[str, str]
     others: list[str]
     ports: frozenset[int]
+    identity: str
+    addresses: list[str]
+    cores: int
+    settings: str
+    domain: str | None
+    cluster: ClusterView
 
 
 def script(name: str) -> str:
@@ -49,15 +91,20 @@ def script(name: str) -> str:
 
 def survey(server: Server, cluster: str) -> Survey:
     """Raises ClusterError if the server is unsuitable."""
-    _, marker, output = server.read(script("survey.sh"), cluster).partition(MARKER)
+    greeting, marker, output = server.read(script("survey.sh"), cluster).partition(MARKER)
     if not marker:
-        raise ClusterError(f"{server.destination} does not run commands; check its login shell")
-    fields, files = {}, {}
+        reason = quote_answer(greeting) or "check its login shell"
+        raise ClusterError(f"{server.destination} does not run commands; {reason}")
+    fields, files = defaultdict[str, str](str), {}
     for entry in output.decode(errors="replace").split("\0"):
         if match := re.fullmatch(r"([0-9a-f]{64})  \./(.+)", entry, re.DOTALL):
             files[match[2]] = match[1]
         else:
             key, _, fields[key] = entry.partition("=")
+    settings, domain = "", None
+    with suppress(ValueError):  # the server's own check reports a damaged file
+        settings = decode_text(b64decode(fields["settings"]))
+        domain = tomllib.loads(fields["local"]).get("domain")
     result = Survey(
         system=fields["system"],
         python=tuple(map(int, re.findall(r"\d+", fields["python"])[:2])),
@@ -68,10 +115,46 @@ def survey(server: Server, cluster: str) -> Survey:
         files=files,
         others=sorted({*re.findall(r"/connserver-(\S+)\.service", fields["services"])} - {cluster}),
         ports=frozenset(int(port, 16) for port in re.findall(r":(\w{4}) 0+:0000 0A ", fields["listening"])),
+        identity=fields["identity"],
+        addresses=fields["addresses"].split(),
+        cores=int(fields["cores"] or 1),
+        settings=settings,
+        domain=domain if isinstance(domain, str) else None,
+        cluster=_cluster_view(fields),
     )
     if problem := _why_unsuitable(result, cluster, has_tools=bool(fields["apt"] and fields["systemd"])):
         raise ClusterError(f"{server.destination} {problem}. Nothing was changed")
     return result
+
+
+def _cluster_view(fields: defaultdict[str, str]) -> ClusterView:
+    """A machine that once ran several nodes still has their folders, so the newest settings count."""
+    views = [
+        _node_view(match[1], fields) for key in [*fields] if (match := re.match("node/(.+)/settings", key))
+    ]
+    view = max(views, key=lambda each: (each.number, each.node is not None), default=ClusterView())
+    with suppress(ValueError, KeyError):
+        status = json.loads(fields["status"])
+        live = [node["name"] for node in status["nodes"] if node["state"] not in GONE]
+        view = replace(view, live=live, replicas=[group["replicas"] for group in status["groups"]])
+    return view
+
+
+def _node_view(name: str, fields: defaultdict[str, str]) -> ClusterView:
+    view = ClusterView()
+    with suppress(ValueError, KeyError, TypeError):
+        stored = json.loads(fields[f"node/{name}/settings"])
+        config = with_shared(ClusterConfig(), stored["in_force"]["text"] or stored["file"])
+        nodes = {
+            each.name: NodeConfig(name=each.name, host=each.host, gossip_port=each.gossip_port)
+            for each in config.nodes
+        }
+        view = ClusterView(
+            number=stored["in_force"]["number"], nodes=(*nodes.values(),), node=nodes.get(name)
+        )
+        placement = json.loads(fields[f"node/{name}/placement"].partition("\n")[0])
+        view = replace(view, id=placement["id"], groups=len(placement["groups"]))
+    return view
 
 
 def _why_unsuitable(server: Survey, cluster: str, *, has_tools: bool) -> str:

@@ -13,8 +13,24 @@ field apt "$(command -v apt-get)"
 field systemd "$([ -d /run/systemd/system ] && echo yes)"
 python=$(/usr/bin/python3 -V 2>/dev/null | grep -o '3\.[0-9]*' | head -n 1)
 field python "$python"
-field command "$(sed -n 's/^ExecStart=//p' "/etc/systemd/system/connserver-$1.service" 2>/dev/null)"
-field data "$(ls "/var/lib/connserver/$1"/*/placement 2>/dev/null)"
+# Clones of an image share their machine ID, and containers their boot ID.
+field identity "$(cat /proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
+field addresses "$(hostname -I)"
+field cores "$(nproc)"
+command=$(sed -n 's/^ExecStart=//p' "/etc/systemd/system/connserver-$1.service" 2>/dev/null || true)
+field command "$command"
+state=$(echo "$command" | sed -n 's|.* --state-dir \(/[^ ]*\).*|\1|p')
+state=${state:-/var/lib/connserver}/$1
+field data "$(ls "$state"/*/placement 2>/dev/null)"
+for file in "$state"/*/placement "$state"/*/settings; do
+  [ ! -f "$file" ] || field "node/${file#"$state"/}" "$(tr -d '\0' <"$file")"
+done
+settings=$home/game/cluster.toml
+field settings "$(base64 "$settings" 2>/dev/null)"
+field local "$(cat "$home/game/local.toml" 2>/dev/null)"
+if [ -n "$command" ] && grep -qsw host "$state"/*/settings; then
+  field status "$("${command%% *}" -P -m connserver.cli --cluster "$settings" status --json </dev/null 2>/dev/null)"
+fi
 field environments "$(ls "$home"/environments/*/".complete-$python" 2>/dev/null)"
 field services "$(ls /etc/systemd/system/connserver-*.service 2>/dev/null)"
 field listening "$(grep -hs ' 0A ' /proc/net/tcp /proc/net/tcp6)"

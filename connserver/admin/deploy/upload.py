@@ -143,7 +143,11 @@ def _run_stage(
 def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:
     secrets = sorted({*plan.files.secrets, *plan.secrets})
     manifest = Manifest(
-        files=plan.digests, secrets=secrets, allow_deletion=allow_deletion, allow_harm=allow_harm
+        files=plan.digests,
+        secrets=secrets,
+        allow_deletion=allow_deletion,
+        allow_harm=allow_harm,
+        is_joining=plan.is_joining,
     )
     yield MANIFEST, msgspec.json.encode(manifest), PUBLIC
     yield "install.sh", script("install.sh").encode(), PUBLIC

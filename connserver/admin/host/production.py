@@ -9,11 +9,12 @@ from typing import Final
 
 import psutil
 
+from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.host.check import CheckResult, ConfigFault, check_config
 from connserver.admin.host.memory import limit_advice
 from connserver.admin.host.prerequisites import exposed_secrets, notifier_problem
-from connserver.admin.host.production_settings import setting_advice, setting_faults
+from connserver.admin.host.production_settings import cores_advice, setting_advice, setting_faults
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.stored_state import unfinished_upgrade
 from connserver.admin.operations import ignore
@@ -21,6 +22,7 @@ from connserver.admin.operator_log import OperatorLog
 from connserver.admin.plugin_secrets import list_secrets
 from connserver.admin.plugins.check import ProviderUse, plugin_problem
 from connserver.config import is_one_machine
+from connserver.config.groups import current_group_count
 from connserver.config.positions import Positions
 from connserver.config.reading import Problem
 from connserver.errors import ClusterError
@@ -56,6 +58,9 @@ class _ProductionCheck:
                 self._result.notes.remove(note)
                 self._add_fault(note)
         if (advice := limit_advice(self._config)) and advice not in self._result.notes:
+            self._result.notes.append(advice)
+        machines = len({node.host for node in self._config.nodes})
+        if advice := cores_advice(current_group_count(self._config), system.usable_cores(), machines):
             self._result.notes.append(advice)
         if unfinished := unfinished_upgrade(self._config):
             self._add_advice(unfinished)

@@ -88,13 +88,24 @@ def setting_advice(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
+def cores_advice(groups: int, cores: int, machines: int) -> str:
+    """Say if more groups would use more of the machines, which have this many cores each; else return ""."""
+    useful = cores * (machines if machines > 2 else 1) // 2  # of two nodes, one has all groups
+    if groups >= useful:
+        return ""
+    return (
+        f"the game's handlers can use only {groups} of {cores * machines} CPU cores, one for each partition "
+        f"group; once a worker gets busy, grow to at most {useful} groups with `cs-cluster group split`"
+    )
+
+
 def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
     if len({node.host for node in config.nodes}) < 3:
         copies = "" if config.backup.copy_to else "keep backups elsewhere, or "
         yield Problem(
             ("nodes",),
             f"the failure of one machine stops the game; {copies}grow to three machines with `cs-cluster "
-            "node invite`",
+            "deploy` or `node invite`",
         )
         if config.replication.durability == "process":
             yield Problem(
@@ -126,6 +137,12 @@ def _exposure_advice(config: ClusterConfig) -> Iterator[Problem]:
     if _has_proxy(config) and _is_reachable(config) and is_bypass_harmful:
         yield Problem(
             ("nodes", 0, "gateways"), "clients may bypass the proxy; admit only the proxy in your firewall"
+        )
+    if config.https.domain and _is_reachable(config) and not _has_proxy(config):
+        yield Problem(
+            ("nodes", 0, "gateways"),
+            f"other machines reach the gateways without TLS, bypassing {config.https.origin}; listen on "
+            "127.0.0.1 unless your clients need that",
         )
     for key in ("allowed_origins", "policy_domains"):
         for origin in getattr(gateway, key):

@@ -7,6 +7,7 @@ from typing import Final
 
 from connserver.config import ClusterConfig
 from connserver.config.load import SECRET_FILE
+from connserver.config.secret_files import secret_files
 from connserver.plugin.package import files_of
 from connserver.plugin.requirements import requirements_of
 from connserver.plugin.secret_cipher import key_file
@@ -65,7 +66,7 @@ class Bundle:
             else:
                 self.secret_paths[key] = SECRET_NAMES[key]
                 self._add(file, SECRET_NAMES[key], is_secret=True)
-        for file in config.alerts.files:
+        for file in (file for file in secret_files(config) if file not in files.values()):
             if file.is_relative_to(self._folder) and file.is_file():
                 self._add(file, self._relative(file), is_secret=True)
             else:
@@ -75,16 +76,16 @@ class Bundle:
 
     def _add_web_files(self, config: ClusterConfig) -> None:
         directory = config.gateway.files
-        if directory is None or PublishedFiles(config).manifest().files:
-            return  # the new node downloads a published version by itself
-        if not directory.is_relative_to(self._folder):
+        if directory is None:
+            return
+        if directory.is_relative_to(self._folder):
+            for path, file in public_files(directory, config).items() if directory.is_dir() else ():
+                self._add(file, self._relative(directory / path))
+        elif not PublishedFiles(config).manifest().files:  # a node downloads a published version by itself
             self.notes.append(
                 f"The web files in {directory} are outside the game's directory and not copied. Run "
                 "`cs-cluster files publish` on a machine that has them."
             )
-        elif directory.is_dir():
-            for path, file in public_files(directory, config).items():
-                self._add(file, self._relative(directory / path))
 
     def _relative(self, file: Path) -> str:
         return file.relative_to(self._folder).as_posix()

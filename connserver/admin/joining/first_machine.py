@@ -51,9 +51,9 @@ def open_to_network(
         names = listed([node.name for node in others])
         effects.insert(0, f"Each machine runs one node, so {names} and their gateways are removed here.")
     warnings = [
-        f"The gateway of {first.name} stays on {gateway}; `cs-cluster config edit` changes that."
+        f"The gateway of each machine stays on {gateway}; `cs-cluster config edit` changes that."
         for gateway in first.gateways
-        if gateway.loopback
+        if gateway.loopback and not active.https.domain
     ]
     callbacks.approve(NodePlan(effects, warnings))
     step = OperationRecord(KIND, "machines", 1, 2, f"moving all groups to {first.name}")

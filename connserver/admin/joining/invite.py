@@ -16,6 +16,7 @@ from connserver.admin.nodes.node_list import NodeList
 from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import Endpoint, is_one_machine, node_ports, ranges
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
@@ -87,10 +88,10 @@ def _checked_nodes(admin: Admin, replaces: str, callbacks: Callbacks) -> NodeLis
     refuse_unfinished(nodes.status.level)
     if active.local.open_login:
         raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
-    if not active.storage.dsn and active.storage.dsn_file is None:
+    if not (active.storage.dsn or active.storage.dsn_file) and nodes.status.level < FeatureLevel.UPDATES:
         raise ClusterError(
-            "the embedded PostgreSQL serves only this machine. Move the archive to a server that all "
-            "machines can reach first: `cs-cluster storage move DSN`"
+            "the embedded PostgreSQL serves other machines only once the upgrade to this version is "
+            "finished; run `cs-cluster upgrade --finish`"
         )
     names = [node.name for node in active.nodes]
     if replaces and replaces not in names:

@@ -103,7 +103,7 @@ class Inviter:
         with self._admin() as admin:
             node = propose_node(admin, request.name, request.address, request.level, self._load_config)
             text = self._active_text(admin)
-            is_database_down = is_down(admin)
+            is_database_down = bool(admin.config.storage.dsn) and is_down(admin)
         config = self._load_config(text)
         machine.bundle = bundle = Bundle(config)
         text = text if node.name in names_of(text) else with_node(text, node)

@@ -239,7 +239,8 @@ def _check_machine(config: ClusterConfig, welcome: Welcome, say: Callable[[str],
     owner = Locations(config).owner
     require_access(existing_secrets(config), owner)
     try:
-        require_database(welcome.dsn or config.storage.dsn, "join", owner)
+        if config.storage.dsn:  # any machine can run the embedded PostgreSQL
+            require_database(welcome.dsn or config.storage.dsn, "join", owner)
     except StorageError as error:
         if not welcome.is_database_down:
             raise ClusterError(

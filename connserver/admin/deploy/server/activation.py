@@ -54,7 +54,7 @@ def _install(game: GameDirectory, new: Commands) -> None:
         # An interrupted restore can be continued only from the same path.
         new.output("up", "--from", backup.replace(game.home / BACKUP), "--yes")
     try:
-        _start_service(new, ACCOUNT)
+        start_service(new, ACCOUNT)
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
@@ -126,10 +126,10 @@ def _ensure_service(commands: Commands, account: str) -> None:
     if not _is_running(commands) or unit != commands.output(
         "service", "install", "--print", "--account", account
     ):
-        _start_service(commands, account)
+        start_service(commands, account)
 
 
-def _start_service(commands: Commands, account: str) -> None:
+def start_service(commands: Commands, account: str) -> None:
     print("Starting the service")
     try:
         commands.run("service", "install", "--yes", "--account", account)

@@ -14,9 +14,12 @@ from pathlib import Path
 import msgspec
 
 from connserver import system
+from connserver.admin.deploy.cluster_settings import settings_digest
 from connserver.admin.deploy.layout import GAME, MANIFEST, RECORD, SETTINGS, Manifest, Record, digest_of
+from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError
 from connserver.util.files import replacing
+from connserver.util.text_file import decode_text
 
 
 class GameDirectory:
@@ -58,8 +61,9 @@ class GameDirectory:
         """Move the staged files in, and the obsolete ones out."""
         secrets = self.manifest.secrets
         names = [name for name in _names(self.staged) if name not in secrets]
+        text = decode_text((self.staged / SETTINGS).read_bytes())
         # Recorded first, so that a deployment after a power failure knows which files are not the server's.
-        settings = [*self._record.settings, self.manifest.files[SETTINGS]]
+        settings = [*self._record.settings, self.manifest.files[SETTINGS], settings_digest(text)]
         self._write_record(Record(sorted({*self._record.files, *names}), settings))
         for name in secrets:
             if not os.path.lexists(self.path / name):
@@ -72,7 +76,7 @@ class GameDirectory:
         for name in sorted(names, key=lambda name: name == SETTINGS):
             self._replace(name)
         system.sync_disks()
-        self._switched = Record(sorted(names), settings[-1:])
+        self._switched = Record(sorted(names), settings[-2:])
 
     def commit(self) -> None:
         """Record that the staged game is the deployed one."""
@@ -87,6 +91,13 @@ class GameDirectory:
         for name in sorted(_names(self._replaced), key=lambda name: name == SETTINGS):
             _move(self._replaced / name, self.path / name)
         system.sync_disks()
+
+    def make_room(self, record: Record) -> None:
+        """Prepare for the files of a machine with this record. Those of earlier attempts are set aside."""
+        for name in {*record.files, *self._record.files, *self.manifest.secrets, SETTINGS, SECRET_FILE}:
+            if os.path.lexists(self.path / name):
+                _move(self.path / name, self.home / f"before-join-{self.upload.name}" / name)
+        self._write_record(record)
 
     def _replace(self, name: str) -> None:
         new, current = self.staged / name, self.path / name

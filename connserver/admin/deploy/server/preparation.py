@@ -40,6 +40,8 @@ def prepare(game: GameDirectory) -> None:
     commands = Commands(Path(sys.executable), game.staged)
     if not Path(sys.prefix, COMPLETE).exists():
         _complete_environment(game, commands)
+    if game.manifest.is_joining:
+        return  # it has no secrets yet, and `node join` checks the machine
     _compile_plugins(game.staged / SETTINGS, commands)
     print("Checking the game for production")
     with game.with_own_files():

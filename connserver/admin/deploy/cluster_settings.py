@@ -1,0 +1,40 @@
+"""The parts of cluster.toml that belong to a cluster on several machines, not to the developer. Pure.
+
+Commands on the servers write them as the cluster grows: the nodes, the initial number of groups, and the DSN.
+"""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from hashlib import sha256
+from typing import Final
+
+from connserver.config.editing import with_settings, with_values
+
+CLUSTER_KEYS: Final = {"cluster": ("partition_groups",), "storage": ("dsn", "dsn_file")}
+
+
+def settings_digest(text: str) -> str:
+    """Return a hash of the developer's part of a cluster.toml, regardless of its layout."""
+    try:
+        document = tomllib.loads(text)
+        for section, keys in CLUSTER_KEYS.items():
+            table = document.get(section, {})
+            document[section] = {key: value for key, value in table.items() if key not in keys}
+        text = json.dumps(document | {"nodes": None}, sort_keys=True, default=str)
+    except (tomllib.TOMLDecodeError, AttributeError):
+        pass  # a damaged file equals no other
+    return sha256(text.encode()).hexdigest()
+
+
+def with_cluster_settings(text: str, deployed: str, active: str) -> str:
+    """Give a cluster.toml the nodes of the `active` shared settings, and what it lacks of CLUSTER_KEYS from
+    the `deployed` file. Its own values stay, so that a change of them is refused rather than ignored."""
+    own, current = tomllib.loads(text), tomllib.loads(deployed)
+    for section, keys in CLUSTER_KEYS.items():
+        values = {key: value for key, value in current.get(section, {}).items() if key in keys}
+        if values and not any(map(own.get(section, {}).get, keys)):
+            text = with_values(text, section, values)
+    written, wanted = (json.dumps({"nodes": each.get("nodes", [])}) for each in (own, json.loads(active)))
+    return with_settings(text, written, wanted)

@@ -1,0 +1,103 @@
+"""Carries out a deployment: updates the members, has the newcomers join, and updates them all.
+
+Every step leaves a cluster from whose survey the same command continues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from connserver.admin.deploy.layout import GAME, SETTINGS, JoinOrder
+from connserver.admin.deploy.machines import Deployment
+from connserver.admin.deploy.plan import Plan, plan_machine
+from connserver.admin.deploy.roles import Newcomer
+from connserver.admin.deploy.survey import Survey, survey
+from connserver.admin.deploy.upload import Prepared, activate, describe_update, prepare, stops_game
+from connserver.admin.operations import Progress
+from connserver.errors import ClusterError
+
+JOIN_COMMAND: Final = "cs-cluster node join "
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Execution:
+    """`confirm` asks a question, and raises an exception unless the answer is yes."""
+
+    deployment: Deployment
+    progress: Progress
+    confirm: Callable[[str], None]
+    allow_deletion: bool
+    allow_harm: bool
+
+    def run(self) -> bool:
+        """Return whether nothing is left to do; otherwise that was reported. Raises ClusterError."""
+        deployment, plans = self.deployment, self.deployment.plans
+        if deployment.roles.newcomers:
+            self._add_newcomers()
+            plans = {name: plan_machine(deployment.release, self._survey(name), force=True) for name in plans}
+        if not self._update(plans):
+            return False
+        problems = [*deployment.domain.unreachable()] if deployment.domain else []
+        for problem in problems:
+            self.progress.say(problem)
+        return not problems
+
+    def _add_newcomers(self) -> None:
+        roles, plans = self.deployment.roles, self.deployment.plans
+        with ExitStack() as uploads:
+            prepared = [self._prepare(each.destination, plans, uploads) for each in roles.newcomers]
+            # Growing can need this release's features. But no node may restart while another is dead.
+            is_repair = any(each.replaces for each in roles.newcomers)
+            if not is_repair and not self._update({name: plans[name] for name in roles.members}):
+                self.progress.say("That is checked again once all machines have joined.")
+            try:
+                for newcomer, machine in zip(roles.newcomers, prepared, strict=True):
+                    self.progress.say(f"Adding {newcomer.destination}")
+                    machine.run("join", input=msgspec.json.encode(self._invite(newcomer)))
+            except (ClusterError, KeyboardInterrupt):
+                self.progress.say("Not all machines have joined yet. To continue, repeat this command.")
+                raise
+
+    def _invite(self, newcomer: Newcomer) -> JoinOrder:
+        name, hosts = self.deployment.roles.members[0], self.deployment.network.hosts
+        inviter, file = self._survey(name), f"{self.deployment.plans[name].home}/{GAME}/{SETTINGS}"
+        words = [inviter.command.partition(" ")[0], "-P", "-m", "connserver.cli", "--cluster", file]
+        words += ["node", "invite", "--yes", "--json", "--host", hosts[name]]
+        if (old := newcomer.replaces) and not newcomer.has_same_address:
+            # Minutes have passed since the plan, enough for a reboot.
+            if old.name in inviter.cluster.live or not inviter.cluster.live:
+                raise ClusterError(f"{name} no longer reports {old.name} as down, so it was not replaced")
+            words += ["--replace", old.name]
+        lines: list[str] = []
+        if not self.deployment.servers[name].run(words, lines.append):
+            raise ClusterError(f"`cs-cluster node invite` has failed on {name}; see above")
+        # The output is not parsed as a whole, because the login shell may print something first.
+        endpoint, token = "".join(lines).partition(JOIN_COMMAND)[2].partition('"')[0].split()
+        return JoinOrder(endpoint, token, hosts[newcomer.destination], inviter.record)
+
+    def _update(self, plans: Mapping[str, Plan]) -> bool:
+        with ExitStack() as uploads:
+            prepared = [self._prepare(name, plans, uploads) for name in plans]
+            for step in describe_update(prepared):
+                self.progress.say(f"  - {step}")
+            if stops_game(prepared):
+                self.confirm("Stop the game for this update?")
+            uploads.pop_all()
+        return activate(prepared, self.progress)
+
+    def _prepare(self, name: str, plans: Mapping[str, Plan], uploads: ExitStack) -> Prepared:
+        servers = self.deployment.servers
+        if len(servers) > 1:
+            self.progress.say(f"Preparing {name}")
+        consent = {"allow_deletion": self.allow_deletion, "allow_harm": self.allow_harm}
+        prepared = prepare(plans[name], servers[name], self.progress, **consent)
+        uploads.callback(prepared.discard)
+        return prepared
+
+    def _survey(self, name: str) -> Survey:
+        return survey(self.deployment.servers[name], self.deployment.release.config.cluster.name)

@@ -1,0 +1,185 @@
+"""Plans a deployment to one or several machines, and refuses what could not be completed. Changes nothing."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from connserver.admin.deploy.domain import Domain
+from connserver.admin.deploy.network import Network, candidate_hosts, choose_network, probe
+from connserver.admin.deploy.plan import Plan, Release, describe_plan, plan_machine, read_release
+from connserver.admin.deploy.roles import Roles, assign_roles, describe_nodes
+from connserver.admin.deploy.ssh import ConnectionLost, Server
+from connserver.admin.deploy.survey import Survey, survey
+from connserver.admin.host.production_settings import cores_advice
+from connserver.config import ClusterConfig, NodeConfig, node_ports, ranges
+from connserver.config.differences import listed
+from connserver.errors import ClusterError
+from connserver.util.resolver import RESOLVER
+
+MAX_ROUND_TRIP_MS: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class Deployment:
+    """What `deploy` will do. `servers` and `plans` are by destination."""
+
+    release: Release
+    servers: dict[str, Server]
+    plans: dict[str, Plan]
+    roles: Roles
+    network: Network
+    domain: Domain | None
+
+
+def plan_machines(
+    config: ClusterConfig,
+    servers: Sequence[Server],
+    backup: Path | None,
+    *,
+    force: bool,
+    show: Callable[[str], None],
+) -> Deployment:
+    """Raises ClusterError. `force` discards edits on the servers, and permits a second game for a domain."""
+    release = read_release(config, show)
+    surveys = _survey_all(servers, config.cluster.name)
+    roles = assign_roles(surveys, config.cluster.name)
+    plans = {}
+    for name, found in surveys.items():
+        try:
+            plans[name] = plan_machine(
+                release, found, backup, force=force, is_joining=name not in roles.members
+            )
+        except ClusterError as error:
+            raise ClusterError(f"{name}: {error}" if len(servers) > 1 else str(error)) from None
+    _refuse_partial_restart([plans[name] for name in roles.members], roles)
+    first = plans[roles.members[0]]
+    domain = _look_up_domain(first, servers, surveys)
+    is_new_game = not (first.server.has_data or first.server.command or backup)
+    if is_new_game and not force and domain and (address := domain.served_elsewhere()):
+        raise ClusterError(
+            f"a game already answers for {domain.https.domain} at {address}, and this would start another "
+            "one without its data. To add or replace a machine, also name those that run the game. To move "
+            "the game, pass --from BACKUP; to start over, pass --force"
+        )
+    network = _check_network(first, servers, surveys, roles) if roles.newcomers else Network({})
+    return Deployment(release, {each.destination: each for each in servers}, plans, roles, network, domain)
+
+
+def _survey_all(servers: Sequence[Server], cluster: str) -> dict[str, Survey]:
+    surveys: dict[str, Survey] = {}
+    for server in servers:
+        if server.destination in surveys:
+            raise ClusterError(f"{server.destination} is named twice; name each machine once")
+        try:
+            surveys[server.destination] = survey(server, cluster)
+        except ConnectionLost as error:
+            advice = ". If that machine is down, leave it out, or name an empty one to replace it"
+            raise ConnectionLost(f"{error}{advice if len(servers) > 1 else ''}") from None
+    return surveys
+
+
+def _refuse_partial_restart(members: Sequence[Plan], roles: Roles) -> None:
+    """Plugins and web files reach every node through the cluster. All else needs each machine's disk."""
+    absent = [*roles.unlisted, *roles.dead]
+    if absent and any(plan.changes_environment or plan.changes_settings for plan in members):
+        raise ClusterError(
+            "this version changes ConnServer, the libraries or cluster.toml, which needs every machine, "
+            f"including {describe_nodes(absent)}. Name them all. For one that is lost, name an empty "
+            "machine, or run `cs-cluster node remove` on a server first. Until then, only plugins and web "
+            "files can be deployed"
+        )
+
+
+def _look_up_domain(first: Plan, servers: Sequence[Server], surveys: Mapping[str, Survey]) -> Domain | None:
+    https = first.config.https
+    if first.server.domain is not None:
+        https = replace(https, domain=first.server.domain)
+    if not https.domain:
+        return None
+    machines = {}
+    for server in servers:
+        own, resolved = surveys[server.destination].addresses, RESOLVER.find(server.host)
+        if server.host == https.domain and sum(":" not in each for each in {*resolved} - {*own}) > 1:
+            raise ClusterError(
+                f"{server.host} names several machines, so `ssh` may reach another one each time; name each "
+                "machine by its own address"
+            )
+        machines[server.destination] = {*own, *resolved}
+    return Domain(https, RESOLVER.find(https.domain), machines)
+
+
+def _check_network(
+    first: Plan, servers: Sequence[Server], surveys: Mapping[str, Survey], roles: Roles
+) -> Network:
+    inviter = first.server.cluster.node or first.config.nodes[0]
+    cluster = replace(first.config.cluster, partition_groups=first.groups)
+    needed = {inviter.gossip_port - 1}
+    for node in (inviter, NodeConfig(name="new")):
+        nodes = (replace(node, host="machine"),)
+        needed.update(node_ports(replace(first.config, cluster=cluster, nodes=nodes), node.name))
+    for name, found in surveys.items():
+        if not found.cluster.is_networked and (taken := sorted(needed & found.ports)):
+            raise ClusterError(f"{name} already uses port {ranges(taken)}; stop the program that uses it")
+    candidates, ports = candidate_hosts(surveys, roles), sorted(needed)
+    answers = {server.destination: probe(server, candidates, ports) for server in servers}
+    return choose_network(candidates, ports, answers)
+
+
+def describe_deployment(deployment: Deployment) -> Iterator[str]:
+    """Yield the steps and warnings of a deployment as sentences."""
+    roles = deployment.roles
+    places = defaultdict[str, list[str]](list)
+    for name in roles.members:
+        for step in describe_plan(deployment.plans[name]):
+            places[step].append(name)
+    for step, names in places.items():
+        yield step if len(names) == len(roles.members) else f"{listed(names)}: {step}"
+    yield from _describe_membership(deployment)
+    first = deployment.plans[roles.members[0]]
+    # Later deployments show this advice with the output of `check --production`.
+    if not first.server.command and (advice := cores_advice(first.groups, first.server.cores, roles.size)):
+        yield f"Note: {advice}."
+    yield from (f"Warning: {warning}" for warning in _warnings(deployment))
+
+
+def _describe_membership(deployment: Deployment) -> Iterator[str]:
+    roles, hosts = deployment.roles, deployment.network.hosts
+    first = roles.members[0]
+    if roles.newcomers and not deployment.plans[first].server.cluster.is_networked:
+        yield f"Do that on {first}, then keep one node there, which the others reach at {hosts[first]}."
+    for each in roles.newcomers:
+        if each.replaces is None:
+            yield f"Add {each.destination}, at {hosts[each.destination]}."
+        elif each.has_same_address:
+            yield f"Rebuild the dead node {describe_nodes([each.replaces])} on {each.destination}."
+        else:
+            yield (
+                f"REPLACE the dead node {describe_nodes([each.replaces])} with {each.destination}, at "
+                f"{hosts[each.destination]}. The old machine cannot return."
+            )
+    if roles.newcomers:
+        yield (
+            "Give each new machine ConnServer, and the cluster's secrets and data. Nodes restart when their "
+            "list changes; players wait for a few seconds each time, and stay logged in."
+        )
+    if absent := [*roles.unlisted, *roles.dead]:
+        yield f"Keep {describe_nodes(absent)} in the cluster, which passes plugins and web files on to them."
+
+
+def _warnings(deployment: Deployment) -> Iterator[str]:
+    roles = deployment.roles
+    for node in roles.dead:
+        yield f"{describe_nodes([node])} is down. Start it, or name an empty machine to replace it."
+    if roles.size == 2:
+        yield "with two machines, one has all game data, and its failure stops the game. Add a third."
+    if (round_trip_ms := deployment.network.round_trip_ms) > MAX_ROUND_TRIP_MS:
+        yield (
+            f"a round trip between the machines takes {round_trip_ms:.0f} ms, and every write waits for one. "
+            "Rent them in one region."
+        )
+    if deployment.domain:
+        yield from deployment.domain.warnings(has_all_machines=not (roles.unlisted or roles.dead))

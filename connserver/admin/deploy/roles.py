@@ -1,0 +1,111 @@
+"""Decides from their surveys what becomes of the machines that `deploy` was given. Pure.
+
+Invariants: a machine with game data is never made to join. A node is removed only if it is down, was left
+out, and an empty machine takes its place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from itertools import combinations
+
+from connserver.admin.deploy.survey import Survey
+from connserver.config import NodeConfig
+from connserver.config.differences import listed
+from connserver.errors import ClusterError
+
+
+@dataclass(frozen=True, slots=True)
+class Newcomer:
+    """An empty machine, and the dead node that it `replaces`. At the same address, it becomes that node."""
+
+    destination: str
+    replaces: NodeConfig | None = None
+    has_same_address: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Roles:
+    """`members` have the game, or get it first; the first of them invites the `newcomers`.
+
+    The nodes that were left out, and stay in the cluster, are `unlisted` or, if they are down, `dead`.
+    """
+
+    members: list[str]
+    newcomers: list[Newcomer]
+    unlisted: list[NodeConfig] = field(default_factory=list)
+    dead: list[NodeConfig] = field(default_factory=list)
+
+    @property
+    def size(self) -> int:
+        """The number of the cluster's machines afterwards."""
+        return len(self.members) + len(self.newcomers) + len(self.unlisted) + len(self.dead)
+
+
+def assign_roles(surveys: Mapping[str, Survey], cluster: str) -> Roles:
+    """`surveys` are by destination. Raises ClusterError if these machines cannot form one cluster."""
+    for first, second in combinations(surveys, 2):
+        if surveys[first].identity == surveys[second].identity:
+            raise ClusterError(f"{first} and {second} are the same machine; name each machine once")
+    members = [name for name, each in surveys.items() if each.has_data or each.command] or [*surveys][:1]
+    members.sort(key=lambda name: (-surveys[name].cluster.number, not surveys[name].cluster.live))
+    empty = [name for name in surveys if name not in members]
+    _refuse_strangers({name: surveys[name] for name in members}, cluster)
+    view = surveys[members[0]].cluster
+    if not view.is_networked:
+        return Roles(members, [*map(Newcomer, empty)])
+    live = {node for name in members for node in surveys[name].cluster.live}
+    present = {surveys[name].cluster.node for name in members}
+    absent = [node for node in view.nodes if node not in present]
+    # If no member runs, nothing is known about the others.
+    dead = [node for node in absent if live and node.name not in live]
+    unlisted = [node for node in absent if node not in dead]
+    if empty and unlisted:
+        raise ClusterError(
+            f"{describe_nodes(unlisted)} may still be running, and `deploy` replaces only a machine that the "
+            f"others report as down. To add {listed(empty)}, name all machines of {cluster}; `cs-cluster "
+            "node remove` on a server retires one afterwards"
+        )
+    if empty and any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in view.replicas):
+        raise ClusterError(
+            f"{cluster} has lost its majority, so no machine can join. Start the other machines, or see "
+            '"Recovering from lost logs" in the manual'
+        )
+    newcomers = _pair({name: surveys[name] for name in empty}, dead)
+    replaced = [each.replaces for each in newcomers]
+    return Roles(members, newcomers, unlisted, [node for node in dead if node not in replaced])
+
+
+def describe_nodes(nodes: list[NodeConfig]) -> str:
+    """Name nodes with their addresses."""
+    return listed([f"{node.name} ({node.host})" for node in nodes])
+
+
+def _refuse_strangers(members: Mapping[str, Survey], cluster: str) -> None:
+    """The first member has the newest settings."""
+    remedy = f"run `cs-cluster service remove` there, and move /var/lib/connserver/{cluster} away"
+    views = {name: each.cluster for name, each in members.items()}
+    for (first, one), (second, other) in combinations(views.items(), 2):
+        is_shared = one.is_networked and other.is_networked and len({one.id, other.id} - {""}) < 2
+        if not is_shared or one.node == other.node:
+            raise ClusterError(
+                f"{first} and {second} each have their own game data of {cluster}, which cannot be merged. "
+                f"Leave one out. To let it join without its data, {remedy}"
+            )
+    newest = next(iter(views.values()))
+    for name, view in views.items():
+        if newest.is_networked and view.node not in newest.nodes:
+            raise ClusterError(
+                f"{name} was removed from {cluster}. Leave it out. To let it join again, {remedy}"
+            )
+
+
+def _pair(empty: Mapping[str, Survey], dead: list[NodeConfig]) -> list[Newcomer]:
+    """Reinstalled machines come first, because a node that is down blocks changes of the node list."""
+    same = {name: node for name, each in empty.items() for node in dead if node.host in each.addresses}
+    others = (node for node in dead if node not in same.values())
+    return [
+        *(Newcomer(name, node, has_same_address=True) for name, node in same.items()),
+        *(Newcomer(name, next(others, None)) for name in empty if name not in same),
+    ]
