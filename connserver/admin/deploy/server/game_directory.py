@@ -15,9 +15,12 @@ from tempfile import mkdtemp
 import msgspec
 
 from connserver import system
+from connserver.admin.deploy.cluster_settings import settings_digest
 from connserver.admin.deploy.layout import GAME, MANIFEST, RECORD, SETTINGS, Manifest, Record, digest_of
+from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError
 from connserver.util.files import replacing
+from connserver.util.text_file import decode_text
 
 
 class GameDirectory:
@@ -90,8 +93,9 @@ class GameDirectory:
 
     def _staged_record(self) -> Record:
         """The staged cluster.toml differs from the uploaded one if it has got the cluster's nodes."""
-        settings = {self.manifest.files[SETTINGS], digest_of(self.staged / SETTINGS)}
-        return Record(sorted({*_names(self.staged)} - {*self.manifest.secrets}), sorted(settings))
+        text = decode_text((self.staged / SETTINGS).read_bytes())
+        settings = [self.manifest.files[SETTINGS], settings_digest(text)]
+        return Record(sorted({*_names(self.staged)} - {*self.manifest.secrets}), settings)
 
     def _mirror(self, source: Path, names: list[str]) -> None:
         for name in sorted({*self._record.files} - {*names}):
@@ -106,6 +110,13 @@ class GameDirectory:
                 _link(source / name, link)
                 _move(link, current)
         system.sync_disks()
+
+    def make_room(self, record: Record) -> None:
+        """Prepare for the files of a machine with this record. Those of earlier attempts are set aside."""
+        for name in {*record.files, *self._record.files, *self.manifest.secrets, SETTINGS, SECRET_FILE}:
+            if os.path.lexists(self.path / name):
+                _move(self.path / name, self.home / f"before-join-{self.upload.name}" / name)
+        self._write_record(record)
 
     def _remove_empty_directories(self, name: str) -> None:
         with suppress(OSError):
