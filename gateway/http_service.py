@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from functools import partial
 from http import HTTPStatus
 from itertools import count
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from websockets.datastructures import MultipleValuesError
@@ -28,6 +29,7 @@ from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.ids import object_id
 from connserver.protocol.model import Message
 from connserver.protocol.records import pack_record, replace
+from connserver.runtime.acme_challenge import challenge_answer
 from connserver.runtime.web_files import GATEWAYS
 from connserver.runtime.web_files.mirror import FileMirror
 from connserver.runtime.web_files.problems import site_problem
@@ -63,10 +65,19 @@ NOT_YET: Final = ClientError(
 class HttpService:
     """Answers HTTP requests. `connections`: the numbers of HTTP connections, which do not count as players.
 
-    `level`: the one that the cluster uses (`connserver.cluster.feature_levels`).
+    `level`: the one that the cluster uses (`connserver.cluster.feature_levels`). `certificate`: the file of
+    the certificate that this host obtains from an authority.
     """
 
-    def __init__(self, gateway: Gateway, config: ClusterConfig, node: str, *, joined: bool = False) -> None:
+    def __init__(
+        self,
+        gateway: Gateway,
+        config: ClusterConfig,
+        node: str,
+        *,
+        joined: bool = False,
+        certificate: Path | None = None,
+    ) -> None:
         self.connections: set[int] = set()
         self.level: int = FeatureLevel.FIRST
         self.threads = FileThreads(gateway.loop)
@@ -76,6 +87,7 @@ class HttpService:
         self._settings, self._node = config.gateway, node
         self._mirror = self._first_mirror = FileMirror(config, node) if joined and self._site else None
         self._addresses = PageAddresses(config, node, joined=joined)
+        self._certificate = certificate
         self._numbers = count(1)
 
     @property
@@ -116,7 +128,9 @@ class HttpService:
             client.refuse(ClientError("bad_message", "a header of this request is invalid"))
             return
         ask_worker = partial(self._ask, client, exchange, is_foreign)
-        if self._site is None or exchange.method not in ("GET", "HEAD"):
+        if exchange.method == "GET" and (proof := challenge_answer(exchange.target, self._certificate)):
+            client.respond(HttpAnswer(HTTPStatus.OK, {"content-type": TEXT}, proof))
+        elif self._site is None or exchange.method not in ("GET", "HEAD"):
             ask_worker()
         elif path_of(exchange.target) == GATEWAYS:
             script = self._addresses.script(exchange.headers)

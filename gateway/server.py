@@ -162,7 +162,7 @@ class Gateway:
             loop, self.clients, self.writers, self._links, self.counts, self.context, self.inputs
         )
         self._worker_links = WorkerLinks(loop, options, boot, self._links, self._distribution, self)
-        self.http = HttpService(self, config, options.node, joined=options.joined)
+        self.http = HttpService(self, config, options.node, joined=options.joined, certificate=obtained)
         self._files_timer = loop.call_soon(self.reload_files)
 
     def close(self) -> None:

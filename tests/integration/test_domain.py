@@ -11,12 +11,14 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import UTC, datetime
 from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
+from acme.client import ClientV2
 
 from connserver.admin.cluster_secret import generate_secret
 from connserver.config import ClusterConfig, HttpsConfig, LocalConfig, SecretFiles
@@ -146,6 +148,68 @@ def test_a_rate_limit_is_awaited_even_if_the_operator_insists(tmp_path, pebble, 
         assert "the authority cannot be reached" in job.problem
 
 
+@pytest.mark.parametrize("status", [HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS])
+def test_a_refusal_keeps_its_delay_and_its_whole_link(tmp_path, pebble, http_port, status):
+    link = f"https://authority.test/unpause?jwt={'a-b' * 300}"
+    is_outage = status == HTTPStatus.SERVICE_UNAVAILABLE
+    kind = "serverInternal" if is_outage else "rateLimited"
+    refusal = {"type": f"urn:ietf:params:acme:error:{kind}", "detail": f"Please visit: {link}"}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pebble.folder / "cert", pebble.folder / "key")
+    port, now = free_port(), time.time()
+    with new_job(tmp_path, f"https://127.0.0.1:{port}/dir", http_port) as job:
+        with answering(port, status, refusal, Retry_After=str(DAY_S)) as server:
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+            server.start()
+            job.run(now, retry_now=False)
+        job.run(now + DAY_S - 60, retry_now=True)
+    assert ("out of service" in job.problem) == is_outage and "unpause" not in job.problem
+    assert "refusal.txt" in job.problem and link in (tmp_path / "refusal.txt").read_text()
+
+
+def test_a_certificate_is_renewed_early_if_the_authority_suggests_it(
+    tmp_path, pebble, http_port, monkeypatch
+):
+    now, asked = time.time(), []
+
+    def suggest(client: ClientV2, pem: bytes) -> tuple[datetime, datetime]:
+        asked.append(pem)
+        return datetime.fromtimestamp(now + 10 * DAY_S, UTC), datetime.fromtimestamp(now + DAY_S, UTC)
+
+    monkeypatch.setattr(ClientV2, "renewal_time", suggest)  # Debian's Pebble is too old for it
+    with new_job(tmp_path, pebble.url, http_port) as job:
+        for later_s, expected in (
+            (0, (1, 0)),
+            (9 * DAY_S, (1, 1)),
+            (9 * DAY_S + 99, (1, 1)),
+            (11 * DAY_S, (2, 2)),
+        ):
+            job.run(now + later_s, retry_now=False)
+            assert (pebble.orders, len(asked)) == expected
+
+
+def test_a_machine_with_a_certificate_answers_for_those_that_join_it(tmp_path, pebble, http_port):
+    with new_job(tmp_path / "a", pebble.url, http_port) as alone:
+        alone.run(time.time(), retry_now=False)
+    secret = Path(generate_secret(tmp_path / "cluster.secret").file)
+    with (
+        new_job(tmp_path / "a", pebble.url, http_port, secret) as first,
+        new_job(tmp_path / "b", pebble.url, free_port(), secret) as second,
+    ):
+        for job in (first, second):
+            job.run(time.time(), retry_now=False)
+            assert not job.problem and job.last_success
+    assert pebble.orders == 2
+
+
+def test_a_cdn_that_forwards_https_to_the_http_port_gets_no_redirect_loop(tmp_path, http_port):
+    with new_job(tmp_path, f"https://127.0.0.1:{free_port()}/dir", http_port) as job:
+        job.run(time.time(), retry_now=False)
+        with closing(HTTPConnection("127.0.0.1", http_port)) as connection:
+            connection.request("GET", "/", headers={"X-Forwarded-Proto": "https"})
+            assert b"Full (strict)" in connection.getresponse().read()
+
+
 def test_machines_with_one_secret_answer_for_each_other(tmp_path, pebble, http_port):
     secret = Path(generate_secret(tmp_path / "cluster.secret").file)
     with ExitStack() as stack:
@@ -214,6 +278,15 @@ def test_all_gateways_serve_the_domain_once_it_has_a_certificate(pebble, http_po
             return all(gateway["clients"] for gateway in cluster.status()["gateways"])
 
         wait_for("clients on every gateway", is_spread)
+
+        # A CDN may redirect a challenge to HTTPS.
+        answers = []
+        for transport in (None, connect(port, roots)):
+            with closing(HTTPConnection("127.0.0.1", http_port)) as http:
+                http.sock = transport
+                http.request("GET", "/.well-known/acme-challenge/token")
+                answers.append(http.getresponse().read())
+        assert answers[0] == answers[1] and answers[0].startswith(b"token.")
 
         # Without the supervisor, nothing replaces the gateway.
         gateway = cluster.pid("gw-n1-0")

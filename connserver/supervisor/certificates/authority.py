@@ -9,6 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from hashlib import sha256
+from http import HTTPStatus
+from math import inf
+from textwrap import shorten
 from typing import Any, Final, cast
 
 import requests
@@ -32,8 +35,10 @@ DETAIL_CHARS: Final = 250
 RATE_LIMITED: Final = "rateLimited"
 RATE_LIMIT_WAIT_S: Final = 3_600
 """The pause after a rate limit for which the authority names no time."""
+RENEWAL_INFO_WAIT_S: Final = 6 * 3_600.0
+"""The longest pause between two requests for the time of renewal."""
 
-_DNS_REMEDY: Final = "point the A and AAAA records of the domain at this machine only"
+_DNS_REMEDY: Final = "point the A and AAAA records of the domain at the game's running machines only"
 REMEDIES: Final = {
     "dns": f"its name does not resolve; {_DNS_REMEDY}",
     "connection": f"the authority cannot reach port 80; open it in the firewall, and {_DNS_REMEDY}",
@@ -44,6 +49,7 @@ REMEDIES: Final = {
     RATE_LIMITED: "the authority's rate limit is reached; wait, or use another subdomain",
 }
 """The cause and remedy for each type of error in RFC 8555, section 6.7."""
+OUTAGE_REMEDY: Final = "the authority is out of service; wait"
 OTHER_REMEDY: Final = "the authority refuses the request; check `domain` and `acme_url` under [https]"
 
 
@@ -51,8 +57,13 @@ class NotIssued(Exception):
     """The cause and the remedy. The authority accepts no request within `wait_s`."""
 
     def __init__(self, remedy: str, detail: object, wait_s: float = 0.0) -> None:
-        text = " ".join(str(detail).split())
-        super().__init__(f"{remedy} ({text[:DETAIL_CHARS]}{'…' if len(text) > DETAIL_CHARS else ''})")
+        self.detail = " ".join(str(detail).split())
+        self.is_shortened = len(self.detail) > DETAIL_CHARS
+        # Only whole words, because a part of a link is useless.
+        text = shorten(
+            self.detail, DETAIL_CHARS, placeholder=" …", break_on_hyphens=False, break_long_words=False
+        )
+        super().__init__(f"{remedy} ({text})")
         self.wait_s = wait_s
 
 
@@ -82,7 +93,19 @@ class Authority:
             raise NotIssued("another machine has completed the same order; wait", "the key differs")
         return key_pem + chain
 
-    def _order(self, request: bytes) -> str:
+    def renewal_time(self, pem: bytes) -> tuple[float, float]:
+        """Ask when to renew a certificate (ARI, RFC 9773). Return that time, or infinity if the authority
+        names none, and the seconds until the next question."""
+        try:
+            with self._explaining_errors(), self._client() as acme:
+                suggested, ask_at = acme.renewal_time(pem)
+        except (NotIssued, x509.ExtensionNotFound):
+            return inf, RENEWAL_INFO_WAIT_S
+        wait_s = min(max(ask_at.timestamp() - time.time(), 60.0), RENEWAL_INFO_WAIT_S)
+        return suggested.timestamp() if suggested else inf, wait_s
+
+    @contextmanager
+    def _client(self) -> Iterator[client.ClientV2]:
         network = _Network(
             self._key, alg=ES256, user_agent=f"ConnServer/{__version__}", timeout=REQUEST_TIMEOUT_S
         )
@@ -90,11 +113,14 @@ class Authority:
         network.verify_ssl = cast(bool, ssl.get_default_verify_paths().cafile or True)
         network.session.hooks["response"].append(self._note_retry_after)
         with network.session:
-            acme = client.ClientV2(client.ClientV2.get_directory(self._config.acme_url, network), network)
+            yield client.ClientV2(client.ClientV2.get_directory(self._config.acme_url, network), network)
+
+    def _order(self, request: bytes) -> str:
+        with self._client() as acme:
             try:
                 acme.new_account(messages.NewRegistration.from_data(terms_of_service_agreed=True))
             except errors.ConflictError as existing:
-                network.account = messages.RegistrationResource(uri=existing.location)
+                acme.net.account = messages.RegistrationResource(uri=existing.location)
             order = acme.new_order(request)
             for authorization in order.authorizations:
                 for each in authorization.body.challenges:
@@ -104,7 +130,10 @@ class Authority:
             return str(acme.poll_and_finalize(order, datetime.now() + ORDER_TIMEOUT).fullchain_pem)
 
     def _note_retry_after(self, response: requests.Response, **options: Any) -> None:
-        """Keep the header of a refusal, which the library's exception lacks."""
+        """Keep the header of a refusal, which the library's exception lacks. NotIssued in an outage."""
+        if response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR:  # its body is often not ACME
+            wait_s = client.ClientV2.retry_after(response, 0).timestamp() - time.time()
+            raise NotIssued(OUTAGE_REMEDY, f"HTTP {response.status_code}: {response.text}", wait_s)
         if not response.ok:
             self._wait_s = client.ClientV2.retry_after(response, RATE_LIMIT_WAIT_S).timestamp() - time.time()
 

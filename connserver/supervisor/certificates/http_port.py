@@ -1,34 +1,36 @@
-"""Serves port 80: answers the authority's HTTP-01 challenges, and redirects everything else to HTTPS.
-
-The answer to a challenge is its token with the account's thumbprint (RFC 8555, 8.3), so it needs no state.
-Machines that share an account can therefore answer for each other, whichever of them the DNS names.
-"""
+"""Serves port 80: answers the authority's HTTP-01 challenges, and redirects everything else to HTTPS."""
 
 from __future__ import annotations
 
-import re
 import socket
-from collections.abc import Callable
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
 from connserver import system
 from connserver.config import HttpsConfig
+from connserver.runtime.acme_challenge import challenge_answer
 from connserver.runtime.web_server import WebHandler, WebServer
 
-CHALLENGE: Final = re.compile(r"/\.well-known/acme-challenge/([\w-]{1,128})", re.ASCII)
 MAX_CONNECTIONS: Final = 256
 TEXT: Final = "text/plain"
+PLAIN_ORIGIN: Final = (
+    b"The CDN forwards HTTPS requests to this server without encryption. Make it use HTTPS: in Cloudflare, "
+    b'set the SSL/TLS encryption mode to "Full (strict)".\n'
+)
 
 
-def serve_http(config: HttpsConfig, thumbprint: Callable[[], str]) -> WebServer:
+def serve_http(config: HttpsConfig, certificate_file: Path) -> WebServer:
     """Start serving on all addresses. Raises OSError."""
 
     class Handler(WebHandler):
         def do_GET(self) -> None:
-            if challenge := CHALLENGE.fullmatch(self.path):
-                self.respond(HTTPStatus.OK, TEXT, f"{challenge[1]}.{thumbprint()}".encode())
+            if answer := challenge_answer(self.path, certificate_file):
+                self.respond(HTTPStatus.OK, TEXT, answer)
+                return
+            if self.headers.get("X-Forwarded-Proto") == "https":  # a redirect would lead here again
+                self.respond(HTTPStatus.BAD_REQUEST, TEXT, PLAIN_ORIGIN)
                 return
             # The target has the configured host, so that no request can be redirected to another site.
             path = self.path if self.path.startswith("/") else "/"

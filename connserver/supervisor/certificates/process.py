@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,7 @@ from cryptography import x509
 from connserver import system, telemetry
 from connserver.config import ClusterConfig
 from connserver.errors import ConfigError
+from connserver.runtime.acme_challenge import THUMBPRINT_FILE
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
 from connserver.runtime.web_server import WebServer
@@ -27,10 +29,10 @@ from connserver.supervisor.certificates.authority import Authority, NotIssued
 from connserver.supervisor.certificates.http_port import serve_http
 from connserver.transport.security import read_secrets
 from connserver.util.backoff import Backoff
-from connserver.util.files import replacing
+from connserver.util.files import replace_file, replacing
 
 RENEW_AFTER: Final = 2 / 3
-"""The share of a certificate's lifetime after which it is renewed."""
+"""The share of a certificate's lifetime after which it is renewed, unless the authority suggests less."""
 RETRY_S: Final = Backoff(300.0, 6 * 3_600.0)
 """At most four attempts fall into one hour; Let's Encrypt allows five failures."""
 SUCCESS_PAUSE_S: Final = 2 * 86_400.0
@@ -38,6 +40,8 @@ SUCCESS_PAUSE_S: Final = 2 * 86_400.0
 certificate would look due, and Let's Encrypt issues five a week."""
 MAX_WAIT_S: Final = 8 * 86_400.0
 ACCOUNT_FILE: Final = "account.secret"
+REFUSAL_FILE: Final = "refusal.txt"
+"""Has the authority's latest refusal in full. A link that unpauses the account is too long for an alert."""
 
 log = telemetry.get_logger(__name__)
 
@@ -70,6 +74,7 @@ class CertificateJob:
         self._file = file
         self._attempts_file = file.with_suffix(".attempts")
         self._server: WebServer | None = None
+        self._suggested_at, self._ask_at = inf, -inf
         self._attempts = Attempts()
         with suppress(OSError, msgspec.DecodeError):
             self._attempts = msgspec.json.decode(self._attempts_file.read_bytes(), type=Attempts)
@@ -81,9 +86,10 @@ class CertificateJob:
         if not self._open_port():
             return
         start, end = self._validity()
-        is_due = now >= start + RENEW_AFTER * (end - start)
         is_lost = not end and not self._attempts.failures  # someone has deleted the file
         try:
+            self._prepare_account()
+            is_due = now >= start + RENEW_AFTER * (end - start) or now >= self._suggested_time(now)
             if is_due and self._attempts.allows_next(now, retry_now=retry_now or is_lost):
                 self._request(now)
         except (OSError, ConfigError) as error:
@@ -100,7 +106,7 @@ class CertificateJob:
     def _open_port(self) -> bool:
         https = self._config.https
         try:
-            self._server = self._server or serve_http(https, lambda: self._authority().thumbprint)
+            self._server = self._server or serve_http(https, self._file)
         except OSError as error:
             is_denied = isinstance(error, PermissionError)
             remedy = "Run `cs-cluster service install`" if is_denied else "Stop the program that uses it"
@@ -110,37 +116,51 @@ class CertificateJob:
             )
         return self._server is not None
 
+    def _suggested_time(self, now: float) -> float:
+        """When the authority wants the certificate renewed, which is early if it is going to revoke it."""
+        if now >= self._ask_at:
+            self._suggested_at, wait_s = self._authority().renewal_time(self._file.read_bytes())
+            self._ask_at = now + wait_s
+        return self._suggested_at
+
     def _request(self, now: float) -> None:
         failures = self._attempts.failures + 1
         delay_s = RETRY_S.delay(failures)
         self._record(Attempts(now, failures, delay_s, cause=self._attempts.cause))
-        self._create_account()
         try:
             pem = self._authority().request_certificate()
         except NotIssued as error:
             log.warning("certificate.failed", domain=self._config.https.domain, reason=str(error))
             wait_s = min(error.wait_s, MAX_WAIT_S)
-            self._record(Attempts(now, failures, max(delay_s, wait_s), wait_s, str(error)))
+            refusal = self._file.with_name(REFUSAL_FILE)
+            cause = f"{error}; the rest is in {refusal}" if error.is_shortened else str(error)
+            self._record(Attempts(now, failures, max(delay_s, wait_s), wait_s, cause))
+            replace_file(refusal, f"{error.detail}\n")
             return
         with replacing(self._file) as stream:
             stream.write(pem)
+        self._suggested_at, self._ask_at = inf, -inf
         start, end = self._validity()
         self._record(Attempts(now, delay_s=min(SUCCESS_PAUSE_S, (end - start) / 2)))
         log.info("certificate.obtained", domain=self._config.https.domain, expires=_format(end))
 
     def _record(self, attempts: Attempts) -> None:
-        system.make_private_directory(self._file.parent)
         with replacing(self._attempts_file) as stream:
             stream.write(msgspec.json.encode(attempts))
         self._attempts = attempts
 
-    def _create_account(self) -> None:
+    def _prepare_account(self) -> None:
+        """Keep the thumbprint current even if nothing is due here: other machines' challenges need it."""
+        system.make_private_directory(self._file.parent)
         if not (file := self._file.with_name(ACCOUNT_FILE)).exists():
             with replacing(file) as stream:
                 stream.write(os.urandom(32))
+        file, thumbprint = self._file.with_name(THUMBPRINT_FILE), self._authority().thumbprint
+        if not file.exists() or file.read_bytes() != thumbprint.encode():
+            replace_file(file, thumbprint)
 
     def _authority(self) -> Authority:
-        """The machines of a cluster derive one account from their secret; see `http_port`."""
+        """The machines of a cluster derive one account from their secret; see `acme_challenge`."""
         if secret_file := self._config.cluster_secret_file:
             return Authority(self._config.https, read_secrets(secret_file)[0].encode())
         return Authority(self._config.https, self._file.with_name(ACCOUNT_FILE).read_bytes())
