@@ -27,7 +27,14 @@ HEAD_BYTES: Final = 16_384
 """How much of a file is searched. A private key can follow a chain of certificates."""
 
 _CONFIGURATION_NAMES: Final = ("cluster.toml", "local.toml")
-_SECRET_NAME: Final = re.compile(r"cluster\.secret.*|.*\.(secret|player|token)", re.DOTALL)
+_SECRET_NAME: Final = re.compile(
+    r"(cluster\.secret|rclone\.conf).*|.*\.secret\.txt"
+    r"|.*\.(secret|player|token)([._ -](bak|backup|old|orig|save|tmp|copy|\d+)|~)*",
+    re.DOTALL,
+)
+"""Includes the copies that people and editors make, but not an asset such as video.player.js."""
+_ENVIRONMENT_NAME: Final = re.compile(r"\.env(\.(?![cm]?js$)[^.]*|~)?$")
+_VARIABLE: Final = re.compile(rb"^(\xef\xbb\xbf)?(export )?\w+ ?=", re.MULTILINE)
 _PRIVATE_KEY: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]{0,20}PRIVATE KEY-----(\r?\n|\\n)[A-Za-z0-9+/]{40}")
 _BACKUP_STARTS: Final = (b"PGDMP", b"--\n-- PostgreSQL database dump")
 _GZIP_START: Final = b"\x1f\x8b"
@@ -64,7 +71,11 @@ class PrivateFiles:
         if same := _same_files(path, self._files):
             return self._files[same[0]]
         with path.open("rb") as file:
-            return _classify_content(file.read(HEAD_BYTES))
+            head = file.read(HEAD_BYTES)
+        # The name is not enough: the environment textures of Babylon.js also end in .env.
+        if _ENVIRONMENT_NAME.search(name) and b"\0" not in head and _VARIABLE.search(head):
+            return SECRET
+        return _classify_content(head)
 
 
 def _same_files(path: Path, candidates: Iterable[Path]) -> list[Path]:

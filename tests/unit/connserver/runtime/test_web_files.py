@@ -343,6 +343,11 @@ def test_private_files_are_withheld_and_listed_by_check(tmp_path: Path, has_link
         "hmac": b"s" * 40,
         "cluster.secret": b"s" * 40,
         "cron.token": b"t",
+        "prod.env": b"# keys\nKEY=1",
+        "prod.env.old": b"export KEY=1",
+        "rclone.conf": b"",
+        "rclone.secret.bak": b"",
+        "webhook.secret~": b"",
         "tls/both.pem": b"-----BEGIN CERTIFICATE-----\n" + b"A" * 5_000 + KEY,
         "account.json": json.dumps({"private_key": KEY.decode()}).encode(),
         "monday": b"PGDMP\x01",
@@ -352,6 +357,7 @@ def test_private_files_are_withheld_and_listed_by_check(tmp_path: Path, has_link
         "plugin/people/names.py": b"",
     }
     public = {"index.html": b"", "game.py": b"", "rsa.js": b'head = "-----BEGIN RSA PRIVATE KEY-----\\n" + x'}
+    public |= {"video.player.js": b"", "app.env.js": b"a=1", "sky.env": b"\x86\x16\0\na=1"}
     write(tmp_path, private | public)
     config = configure(tmp_path, '[gateway]\nfiles = "."\n[auth]\nprovider = "hmac"\nsecret_file = "hmac"\n')
     site = Site(tmp_path, config)
