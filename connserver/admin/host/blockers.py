@@ -1,8 +1,8 @@
 """Startup blockers: why a host's processes are running but cannot serve.
 
 Other nodes may be down or refuse this one, the database may belong to another cluster, or a group may not fit
-into memory or have lost its logs. `up` shows the blockers during the start, and `up --detach` returns instead
-of waiting for them to clear.
+into memory, have lost its logs or lack a plugin's library. `up` shows the blockers during the start, and
+`up --detach` returns instead of waiting for them to clear.
 """
 
 from __future__ import annotations
@@ -38,11 +38,17 @@ class StartupBlockers(AdminRecord):
 
     waits: tuple[str, ...] = ()
     refused: tuple[str, ...] = ()
+    unloadable: tuple[str, ...] = ()
+    """Why this host's workers cannot load the plugins that the game data has."""
 
     @property
     def lines(self) -> tuple[str, ...]:
         """One line for each blocker, for display."""
-        return *(f"refused: {text}" for text in self.refused), *(f"waits: {text}" for text in self.waits)
+        return (
+            *(f"refused: {text}" for text in self.refused),
+            *(f"waits: {text}" for text in self.waits),
+            *(f"cannot load {text}" for text in self.unloadable),
+        )
 
 
 def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlockers:
@@ -58,9 +64,18 @@ def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlocke
     if foreign and not down and all(group.state != "ready" for group in status.groups):
         return StartupBlockers(foreign, refused)
     if is_served or not down:
-        return StartupBlockers(_lost_logs(status) + _memory_shortages(status), refused)
+        return StartupBlockers(
+            _lost_logs(status) + _memory_shortages(status), refused, _unloadable(status, local_nodes)
+        )
     waits = tuple(reasons) or (f"{', '.join(down)} must be started before all groups can be served",)
     return StartupBlockers(waits, refused)
+
+
+def _unloadable(status: Status, local_nodes: Collection[str]) -> tuple[str, ...]:
+    if not any(alert.name == "plugin-unloadable" for alert in status.alerts):
+        return ()
+    waiting = (row for row in status.processes if row.node in local_nodes and row.state == "starting")
+    return tuple(sorted({row.reason for row in waiting if row.reason.startswith("plugin ")}))
 
 
 def _lost_logs(status: Status) -> tuple[str, ...]:

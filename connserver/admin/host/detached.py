@@ -42,8 +42,9 @@ class Started(AdminRecord, tag=True):
 
     @property
     def has_failures(self) -> bool:
-        """Whether a process has failed, or the node is refused."""
-        return bool(self.blockers.refused) or any(process.state == "failed" for process in self.processes)
+        """Whether a process has failed, the node is refused, or a plugin cannot be loaded."""
+        is_stuck = bool(self.blockers.refused or self.blockers.unloadable)
+        return is_stuck or any(process.state == "failed" for process in self.processes)
 
 
 class _Ended(AdminRecord, tag=True):

@@ -106,7 +106,7 @@ class ServiceReporter(Reporter):
 
     def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
         """See Reporter."""
-        if blockers != self._blockers:
+        if blockers != self._blockers and not blockers.unloadable:  # that must not count as started
             self._blockers = blockers
             self._notify("READY=1")
             for line in blockers.lines:

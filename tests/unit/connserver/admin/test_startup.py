@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from connserver.admin.host.blockers import StartupBlockers, find_blockers
+from connserver.admin.host.detached import Started
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import (
     exposed_secrets,
@@ -222,3 +223,13 @@ def test_a_start_that_stands_still_names_the_silent_processes(
     now += SLOW_S
     screen.show(records)
     assert capsys.readouterr().out.startswith("still starting: w-n1-0; a worker first imports the plugins")
+
+
+def test_a_stored_plugin_that_cannot_be_loaded_here_fails_a_detached_start() -> None:
+    reason = "plugin chat: No module named 'gamelib'"
+    alert = Alert("", "critical", f"It cannot be loaded: {reason}.", "plugin:chat", "plugin-unloadable")
+    worker = process_status("w-n1-0", node="n1", state="starting", reason=reason)
+    stuck = cluster_status(alerts=[alert], processes=[worker])
+    blockers = find_blockers(stuck, ["n1"])
+    assert blockers.lines == (f"cannot load {reason}",) and Started([], blockers).has_failures
+    assert not find_blockers(stuck, ["n2"]).lines
