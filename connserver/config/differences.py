@@ -45,9 +45,10 @@ def differences(old: ClusterConfig, new: ClusterConfig) -> list[Difference]:
         result.append(
             Difference("secrets.cluster_secret_file", _to_json(secrets[0]), _to_json(secrets[1]), change)
         )
-    blocked = old.local.blocked_plugin, new.local.blocked_plugin
-    if blocked[0] != blocked[1]:
-        result.append(Difference("blocked_plugin", *blocked, Change.ROLLING))
+    for key in ("blocked_plugin", "runs_as"):
+        before, after = getattr(old.local, key), getattr(new.local, key)
+        if before != after:
+            result.append(Difference(key, before, after, Change.ROLLING))
     return result
 
 

@@ -272,6 +272,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
         https=replace(config.https, domain=domain),
         local=LocalConfig(
             node=settings.node,
+            runs_as=settings.runs_as,
             blocked_plugin=settings.blocked_plugin,
             state_dir=state_dir,
             secrets=secrets,

@@ -28,6 +28,7 @@ VARIABLES: Final[Mapping[str, Where]] = {
     "CS_LOG_FORMAT": ("log_format",),
     "CS_METRICS_LISTEN": ("metrics_listen",),
     "CS_DOMAIN": ("domain",),
+    "CS_RUNS_AS": ("runs_as",),
     "CS_BLOCKED_PLUGIN": ("blocked_plugin",),
     "CS_AUTH_SECRET_FILE": ("secrets", "auth_secret_file"),
     "CS_TLS_CERTIFICATE_FILE": ("secrets", "tls_certificate_file"),
@@ -58,6 +59,7 @@ class LocalFile:
     log_format: Literal["logfmt", "json"] | None = None
     metrics_listen: Annotated[str, OPTIONAL_ENDPOINT] | None = None
     domain: Annotated[str, DOMAIN] | None = None
+    runs_as: Literal["production", "copy"] | None = None
     blocked_plugin: Annotated[str, DIGEST] | None = None
 
 

@@ -389,6 +389,8 @@ class LocalConfig:
     replaced: tuple[tuple[str, str], ...] = rolling(())
     blocked_plugin: str | None = rolling(None)
     """A prefix of the digest of a plugin version that this host's workers must not import."""
+    runs_as: Literal["production", "copy"] | None = rolling(None)
+    """None lets `connserver.admin.copies` decide."""
 
 
 ONE_NODE: Final = (NodeConfig(name="n1", gateways=(Endpoint("127.0.0.1", 9_000),)),)

@@ -18,7 +18,7 @@ _RCLONE_FILE: Final = re.compile(
 
 def secret_files(config: ClusterConfig) -> list[Path]:
     """Return the secrets and certificates that the settings name, whether or not they exist, and the existing
-    files that rclone's configuration names. The cluster secret is not among them."""
+    files that rclone's configuration names in the game's directory. The cluster secret is not among them."""
     files = (
         config.storage.dsn_file,
         config.auth.secret_file if config.auth.provider in ("hmac", "jwt") else None,
@@ -32,11 +32,11 @@ def secret_files(config: ClusterConfig) -> list[Path]:
 
 
 def _rclone_files(config: ClusterConfig) -> list[Path]:
-    """rclone runs in the game's directory. A missing file may belong to a remote that is not used."""
+    """rclone runs in the game's directory. Other files may belong to a remote that is not used."""
     file = config.backup.rclone_config_file
     try:
         text = file.read_text("utf-8", "replace") if file and file.is_file() else ""
     except OSError:
         return []  # the checks of that file report it
-    paths = (os.path.normpath(config.file.parent / name) for name in _RCLONE_FILE.findall(text))
-    return [*map(Path, filter(os.path.isfile, paths))]
+    paths = (config.file.parent / name for name in _RCLONE_FILE.findall(text) if ".." not in Path(name).parts)
+    return [path for path in filter(os.path.isfile, paths) if path.is_relative_to(config.file.parent)]

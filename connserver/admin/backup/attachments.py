@@ -1,4 +1,4 @@
-"""The part of a backup that is not in the database: the settings, libraries' names and web files.
+"""The part of a backup that is not in the database: its origin, the settings, libraries' names and web files.
 
 They are a ZIP archive that follows the dump. `pg_restore` and earlier releases read a dump from its start and
 ignore what follows, and ZIP tools read an archive from its end, so both work on the same file.
@@ -18,7 +18,10 @@ from pathlib import Path, PurePath, PurePosixPath
 from typing import IO, Final
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
+import msgspec
+
 from connserver import system
+from connserver.admin.backup.origin import Origin
 from connserver.admin.backup.settings import settings_text
 from connserver.admin.operations import Progress
 from connserver.config import ClusterConfig
@@ -30,6 +33,7 @@ MARKER: Final = b"\nConnServer backup: settings and web files\n"
 """Precedes the archive, and is also its comment. A file that has it only once was cut off."""
 SETTINGS: Final = "cluster.toml"
 REQUIREMENTS: Final = "requirements.txt"
+ORIGIN: Final = "origin.json"
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 1 << 20
@@ -46,6 +50,7 @@ def append_attachments(
     with ZipFile(stream, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
         archive.comment = MARKER
         archive.writestr(SETTINGS, settings_text(config))
+        archive.writestr(ORIGIN, msgspec.json.encode(Origin.here(config)))
         if libraries := _libraries(config):
             archive.writestr(REQUIREMENTS, libraries)
         for relative, path in _served_files(config, progress.say) if web_files else ():
@@ -100,6 +105,8 @@ class Attachments:
     settings: str
     requirements: bytes
     web_files: list[ZipInfo]
+    origin: Origin | None
+    """None up to release 0.6.0."""
     _archive: ZipFile
 
     def verify(self, show: Callable[[str], None]) -> None:
@@ -189,4 +196,7 @@ def _read(archive: ZipFile) -> Attachments:
     requirements = b""
     with suppress(KeyError), archive.open(REQUIREMENTS) as source:
         requirements = source.read(MAX_SETTINGS_BYTES)
-    return Attachments(settings, requirements, web_files, archive)
+    origin = None
+    with suppress(KeyError, ValueError, msgspec.DecodeError), archive.open(ORIGIN) as source:
+        origin = msgspec.json.decode(source.read(MAX_SETTINGS_BYTES), type=Origin)
+    return Attachments(settings, requirements, web_files, origin, archive)

@@ -16,12 +16,14 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
+from connserver.admin.backup.origin import read_origin
 from connserver.admin.client import Admin
+from connserver.admin.copies import RESTORED_FILE
 from connserver.admin.host.database import database_of_stopped
 from connserver.admin.host.stored_state import database_problem
 from connserver.admin.host.tasks import HostTask
@@ -75,6 +77,7 @@ def restore_backup(
     backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
     with database_of_stopped(config, locations) as dsn, _restore_task(locations, file, steps=1):
         load_as_it_is(dsn, backup)
+        _remember_origin(locations, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
         return RestoredBackup(config.cluster.name, str(file), database_problem(config, dsn).fault)
@@ -174,6 +177,7 @@ def load_new_world(
             raise
         finally:
             show("")
+        _remember_origin(locations, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
@@ -182,6 +186,12 @@ def load_new_world(
             node_folder.keep_level(KNOWN)  # as in every new cluster
             node_folder.keep_placement(placement)
     return True
+
+
+def _remember_origin(locations: Locations, file: Path) -> None:
+    with suppress(ClusterError):  # the game data can be restored despite damaged attachments
+        if (origin := read_origin(file)) and origin.is_other_server:
+            replace_file(locations.cluster_dir / RESTORED_FILE, "")
 
 
 def _restore_task(locations: Locations, file: Path, steps: int = 2) -> HostTask:

@@ -3,6 +3,9 @@
 Invariant: a file gets a name of the series only after it has been verified, and an older one is removed only
 after that. The directory is therefore the only record that the job needs. Only a file that this process has
 verified is uploaded, so that one which was damaged later never replaces its good copy.
+
+Every machine takes its own backups, but one copy is enough. A machine leaves it to a healthy one with a lower
+node name, for a limited time. That needs no agreement: in doubt, both upload.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import shutil
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -21,8 +25,11 @@ from connserver.admin.backup.series import Series, last_scheduled_time
 from connserver.admin.backup.verify import BackupContents, verify_backup
 from connserver.admin.backup.write import write_backup
 from connserver.admin.client import Admin
+from connserver.admin.copies import is_copy
 from connserver.admin.host.stored_state import stored_cluster_id
 from connserver.admin.roles import OPERATOR, Operator
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.states import BACKUP
 from connserver.errors import ClusterError, ConnServerError
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
@@ -36,6 +43,8 @@ RETRY_S: Final = Backoff(60.0, 3_600.0)
 SPARE_BYTES: Final = 256 << 20
 """Left free on the disk, which may also hold the write-ahead log."""
 MAX_STALL_HOURS: Final = 3
+COPY_WAIT_S: Final = 1_800
+"""How long after its own backup a machine waits for the copy of another."""
 SCHEDULE: Final = Operator("schedule", OPERATOR)
 """The operator that the audit log records for scheduled backups."""
 
@@ -62,6 +71,7 @@ class BackupJob:
         self._config = config
         self._locations = locations
         self._directory = locations.backup_dir
+        self._uploads = bool(config.backup.copy_to) and not is_copy(config)
         self._verified = self._copied = ""
         """The latest backup that is known to be intact, and to be at the remote destination."""
         self._damaged: set[str] = set()
@@ -93,7 +103,7 @@ class BackupJob:
                 self._take(series, now, latest)
                 latest = self._latest(series, now)
             failure = f"The backup {latest} was not copied to {self._config.backup.copy_to}"
-            self._copy(series, latest)
+            self._copy(series, latest, now)
         except (ConnServerError, OSError) as error:
             log.warning("backup.failed", reason=str(error))
             self._failures, self._failed_at = self._failures + 1, now
@@ -119,7 +129,7 @@ class BackupJob:
         """Return the name of the latest backup or "", and update `last_success`."""
         name = series.latest({*self._names()} - self._damaged, now)
         taken_at = series.among([name]).get(name)
-        self.last_success = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(taken_at)) if name else ""
+        self.last_success = "" if taken_at is None else _format(taken_at)
         return name
 
     def _verify(self, file: Path) -> BackupContents:
@@ -173,14 +183,51 @@ class BackupJob:
                 "instead; see the alert object-damaged"
             )
 
-    def _copy(self, series: Series, latest: str) -> None:
-        if not self._config.backup.copy_to or latest == self._copied:
+    def _copy(self, series: Series, latest: str, now: float) -> None:
+        if not self._uploads or latest == self._copied:
             return
-        remote = RemoteCopy(self._config.backup, self._directory)
+        remote = RemoteCopy(self._config.backup, self._directory, self._config.file.parent)
+        names: list[str] = []
+        if peers := self._healthy_peers():
+            with suppress(ClusterError):  # the first upload creates the directory, and reports other errors
+                names = remote.list_names()
+        if latest not in names:  # otherwise this machine's upload may be incomplete
+            if _has_copy(series, peers, names, since=last_scheduled_time(self._config.backup, now)):
+                self._copied = latest
+                return
+            is_recent = now < series.among([latest])[latest] + COPY_WAIT_S
+            if is_recent and any(node < series.node for node in peers):
+                return
         remote.upload(latest)
-        remote.remove(series.expired(remote.list_names(), latest, self._config.backup.keep))
+        remote.remove(series.expired_copies(remote.list_names(), latest, self._config.backup))
         self._copied = latest
         log.info("backup.copied", file=latest)
+
+    def _healthy_peers(self) -> dict[str, str]:
+        """Return the `last_success` of the other machines' jobs that run without a problem, by node."""
+        if self._config.host_nodes == self._config.nodes:
+            return {}
+        try:
+            with Admin(self._config, self._locations) as admin:
+                status = admin.call(GetStatus())
+        except ClusterError:
+            return {}
+        alive = {node.name for node in status.nodes if node.state == "alive"} - {self._config.local.node}
+        jobs = (row for row in status.processes if row.role == BACKUP and row.node in alive)
+        return {job.node: job.endpoint for job in jobs if job.state == "ready" and not job.reason}
+
+
+def _has_copy(series: Series, peers: dict[str, str], names: list[str], since: float) -> bool:
+    """Whether `names` has a recent backup of a peer. A file may be incomplete until its job reports it."""
+    return any(
+        taken_at >= since and _format(taken_at) == reported
+        for node, reported in peers.items()
+        for taken_at in replace(series, node=node).among(names).values()
+    )
+
+
+def _format(moment: float) -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(moment))
 
 
 def main(options: ProcessOptions) -> int:

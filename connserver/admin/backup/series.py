@@ -1,13 +1,13 @@
 """The names and times of scheduled backups. Pure.
 
-A name includes the node and the cluster's id. A series therefore never removes the backups of another machine
-or of other game data, such as those that a new, empty server finds at its remote destination.
+A name includes the node and the cluster's id. A series therefore never removes the backups of other game
+data, such as those that a new, empty server finds at its remote destination.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -31,11 +31,12 @@ class Series:
 
     def name(self, time: float) -> str:
         """The file name of a backup that is taken at this time."""
-        return f"{self.cluster}-{datetime.fromtimestamp(time, UTC):{TIME_FORMAT}}-{self._ending}"
+        return f"{self.cluster}-{datetime.fromtimestamp(time, UTC):{TIME_FORMAT}}-{self.node}{self._ending}"
 
-    def among(self, names: Iterable[str]) -> dict[str, float]:
-        """Select this series from file names, oldest first, with their times."""
-        pattern = re.compile(rf"{re.escape(self.cluster)}-(\d{{8}}T\d{{6}}Z)-{re.escape(self._ending)}")
+    def among(self, names: Iterable[str], *, any_node: bool = False) -> dict[str, float]:
+        """Select this series, or those of all nodes, from file names: oldest first, with their times."""
+        ending = (".+" if any_node else re.escape(self.node)) + re.escape(self._ending)
+        pattern = re.compile(rf"{re.escape(self.cluster)}-(\d{{8}}T\d{{6}}Z)-{ending}")
         times = {}
         for match in filter(None, map(pattern.fullmatch, sorted(names))):
             with suppress(ValueError):  # not a date, so someone else has chosen this name
@@ -52,9 +53,22 @@ class Series:
         older = [name for name in self.among(names) if name < latest]
         return older[: max(0, len(older) - keep + 1)]
 
+    def expired_copies(self, names: Collection[str], latest: str, config: BackupConfig) -> list[str]:
+        """The files to remove at the destination that all nodes share, including those of a lost node.
+
+        Copies by several nodes for the same scheduled time count as one, so they do not shorten the history.
+        """
+        times = self.among(names, any_node=True)
+        scheduled = {
+            name: last_scheduled_time(config, time) for name, time in times.items() if name <= latest
+        }
+        kept = sorted({*scheduled.values()})[-config.keep :]
+        older = (name for name, time in scheduled.items() if time not in kept)
+        return sorted({*older, *self.expired(names, latest, config.keep)})
+
     @property
     def _ending(self) -> str:
-        return f"{self.node}-{self.cluster_id[:ID_CHARS]}.backup"
+        return f"-{self.cluster_id[:ID_CHARS]}.backup"
 
 
 def last_scheduled_time(config: BackupConfig, now: float) -> float:

@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 
 from connserver.admin.backup.attachments import open_attachments
 from connserver.admin.backup.images import stored_images
+from connserver.admin.backup.origin import Origin
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
@@ -33,6 +34,7 @@ class BackupContents(AdminRecord):
     has_settings: bool
     web_files: int
     history_rows: int
+    origin: Origin | None = None
 
 
 @dataclass(slots=True)
@@ -80,6 +82,7 @@ def verify_backup(
         has_settings=attachments is not None,
         web_files=len(attachments.web_files) if attachments else 0,
         history_rows=rows.get("history", 0),
+        origin=attachments.origin if attachments else None,
     )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec import field
 
 from connserver.admin.client import Admin
+from connserver.admin.copies import copy_notice
 from connserver.admin.group_ports import next_ports
 from connserver.admin.host.deletions import deletions_at_start
 from connserver.admin.host.memory import memory_warnings
@@ -102,6 +103,7 @@ def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -
         unused_budget,
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
+    findings.append(Finding(note=copy_notice(config)))
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
         plugin_problem(config, notes.append, on_legacy=on_legacy) if config.plugins else ""

@@ -15,8 +15,10 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from connserver import system
+from connserver.admin.copies import is_copy
 from connserver.admin.host.secret_access import access_problem, existing_secrets, renewal_problem
 from connserver.config import ClusterConfig, Locations
+from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.storage.replacement import external_dsn
@@ -96,8 +98,8 @@ def exposed_secrets(config: ClusterConfig) -> Finding:
         from gateway.authentication import authenticator
 
         notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
-    files = config.gateway.tls_key_file, config.storage.dsn_file, config.backup.rclone_config_file
-    for file in filter(None, (*files, *config.alerts.files)):
+    files = {*secret_files(config)} - {config.auth.secret_file, config.gateway.tls_certificate_file}
+    for file in sorted(filter(None, {*files, config.gateway.tls_key_file})):
         with suppress(OSError), file.open("rb") as stream:
             if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
@@ -112,6 +114,8 @@ def unreadable_secrets(config: ClusterConfig) -> Finding:
 
 def copy_problem(config: ClusterConfig) -> Finding:
     """Note what keeps scheduled backups from being copied elsewhere."""
+    if is_copy(config):
+        return Finding()
     file = config.backup.rclone_config_file
     if config.backup.copy_to and shutil.which("rclone") is None:
         return Finding(note="`copy_to` under [backup] needs rclone; install your system's package `rclone`")
@@ -127,7 +131,7 @@ def notifier_problem(config: ClusterConfig) -> Finding:
     notes = []
     for file, read in ((config.alerts.webhook_file, Webhook), (config.alerts.heartbeat_file, read_url)):
         try:
-            if file:
+            if file and not is_copy(config):
                 read(file)
         except NotDelivered as error:
             notes.append(str(error))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver import system
+from connserver.admin.copies import enable_detection
 from connserver.admin.host.blockers import SETTLE_S, StartupBlockers, read_blockers
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import refuse_renamed_node, remember_file
@@ -99,6 +100,7 @@ def run_supervisor(
         ) as stream,
     ):
         refuse_renamed_node(config, locations.cluster_dir)
+        enable_detection(config)
         config = begin_with(config, locations)
         locations = Locations(config)
         refuse_taken_endpoints(config)

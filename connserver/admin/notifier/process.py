@@ -15,6 +15,7 @@ import msgspec
 
 from connserver import telemetry
 from connserver.admin.client import Admin
+from connserver.admin.copies import is_copy
 from connserver.admin.notifier.machine import POLL_INTERVAL_S, Change, Notifier, is_served
 from connserver.admin.notifier.webhooks import NotDelivered, Webhook, compose, send_heartbeat
 from connserver.cluster.admin_api.status import Alert, GetStatus, ReportNotifier, Status
@@ -51,6 +52,7 @@ class NotifierJob:
     def __init__(self, admin: Admin) -> None:
         self._admin, self._config, self._now = admin, admin.config, admin.clock.monotonic
         self._file = admin.locations.cluster_dir / NOTICES_FILE
+        self._is_copy = is_copy(admin.config)
         self._stored: list[Notice] = []
         with suppress(OSError, msgspec.DecodeError):  # active alerts are then announced again
             self._stored = msgspec.json.decode(self._file.read_bytes(), type=list[Notice])
@@ -60,6 +62,9 @@ class NotifierJob:
 
     def run(self, now: float, *, retry_now: bool) -> None:
         """Poll once, and send what is due."""
+        if self._is_copy:
+            self.last_success = "off in a copy"
+            return
         if retry_now:
             self._notifier.retry_at = self._heartbeat_at = -inf
         settings, (status, reports) = self._config.alerts, self._exchange()

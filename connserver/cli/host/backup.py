@@ -71,9 +71,12 @@ def extract_missing(
 ) -> ExtractedBackup:
     """Complete the selected cluster's directory from a backup, before its configuration is loaded."""
     from connserver.admin.backup.extract import extract_backup
+    from connserver.admin.backup.origin import describe_backup
 
     path = Path(cluster_file or context.find_root().obj["cluster"] or "cluster.toml")
     with TerminalProgress(quiet=quiet) as progress:
+        if whose := describe_backup(backup):
+            progress.say(whose)
         return extract_backup(backup, path, progress, adapt=adapt)
 
 
@@ -97,6 +100,7 @@ def _back_up(
 
 
 def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
+    from connserver.admin.backup.origin import describe_backup
     from connserver.admin.backup.verify import verify_backup
 
     with TerminalProgress(quiet=as_json) as progress:
@@ -117,6 +121,7 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
         )
     else:
         echo("It has no settings and no web files, because an earlier release wrote it.")
+    echo(describe_backup(file))
 
 
 def _configured_name(context: click.Context) -> str:

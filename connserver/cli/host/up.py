@@ -11,6 +11,7 @@ import click
 
 from connserver import system
 from connserver.admin.backup.restore import load_new_world, pending_restore
+from connserver.admin.copies import copy_notice
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
@@ -102,6 +103,8 @@ def up_command(
             return 0
         if is_loaded and not as_json:
             echo(f"{backup.absolute()} is loaded; the cluster starts.")
+    if report_fd is None and (notice := copy_notice(config)):  # a restore can have made it a copy
+        echo(f"{notice}.", err=True)
     companion = pending_restore(config)
     if detach:
         return _start_in_background(config, as_json=as_json)
@@ -148,4 +151,6 @@ def _start_in_background(config: ClusterConfig, *, as_json: bool) -> int:
         print_pending_reloads(config, command("plugin reload", config.file))
     if started.blockers.refused:
         echo("The processes keep running, and connect as soon as that is fixed.")
+    elif started.blockers.unloadable:
+        echo("The processes keep running, and try again every few seconds.")
     return int(started.has_failures)

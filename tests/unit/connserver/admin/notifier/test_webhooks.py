@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from connserver.admin.backup.settings import for_one_machine, settings_text
 from connserver.admin.deploy.game_files import game_files
 from connserver.admin.host.prerequisites import file_faults, notifier_problem
-from connserver.admin.host.secret_access import secret_files
+from connserver.admin.host.secret_access import existing_secrets
 from connserver.admin.joining.bundle import Bundle
 from connserver.admin.notifier.machine import Change
 from connserver.admin.notifier.webhooks import URGENT, Message, NotDelivered, Webhook, compose
@@ -126,7 +126,7 @@ def test_a_url_in_the_settings_is_refused(tmp_path, key):
 
 
 def test_the_files_are_handled_as_secrets(config, tmp_path):
-    names = {file.name for file in secret_files(config)}
+    names = {file.name for file in existing_secrets(config)}
     assert names == {"webhook.url", "heartbeat.url"} == game_files(config).secrets.keys()
     assert names == {entry.path for entry in Bundle(config).entries if entry.is_secret}
     assert all(PrivateFiles(config).classify_file(tmp_path, tmp_path / name) for name in names)
