@@ -617,7 +617,7 @@ class TestWorld:
         `delete_data` is the consent of `--yes`, and `allow_harm` that of `--allow-harm`. What a cluster only
         reports, such as an invisible field or a change that breaks released clients, is a warning.
 
-        With `rollback`, the plugins get the `down=True` migrations of those that they replace.
+        The plugins get the `down=True` migrations of those that they replace, with or without `rollback`.
         """
         running = self._cluster.deployed()
         new = Deployment(plugins, running if isinstance(running, Deployment) else None, is_rollback=rollback)

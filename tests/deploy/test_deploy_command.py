@@ -202,12 +202,12 @@ def test_a_failed_or_interrupted_deployment_leaves_one_version_serving(machine):
     assert machine.versions == {"one"}
 
     # This passes the checks, and fails only in the cluster, after the restart and the new settings.
-    machine.write("plugin/main.py", f"import os\nassert os.getuid() == 0, 'not as root'\n{PLUGIN}")
+    machine.write("plugin/main.py", f"assert '/var/lib/' not in __file__, 'not in workers'\n{PLUGIN}")
     machine.write("requirements.txt", "click\n")
     machine.write("cluster.toml", f"{SETTINGS}keepalive_ms = 20000\n")
     unit = machine.run("cat /etc/systemd/system/connserver-vale.service")
     output = machine.deploy(status=1)
-    assert "not as root" in output and "The previous version is serving" in output
+    assert "not in workers" in output and "The previous version is serving" in output
     assert machine.versions == {"one"} and not (machine.home / "game/requirements.txt").exists()
     assert machine.run("cat /etc/systemd/system/connserver-vale.service") == unit
     assert "Nothing has changed" in machine.run("cs-cluster apply --print")

@@ -23,8 +23,6 @@ MANIFEST: Final = "manifest.json"
 BACKUP: Final = "restore.backup"
 """Entries of an upload, which also has a GAME."""
 
-KEEP: Final = "keep"
-"""The argument with which the last stage leaves the upload in place."""
 REPLY_MARKER: Final = "connserver-reply:"
 
 

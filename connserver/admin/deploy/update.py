@@ -120,7 +120,10 @@ class _Recovery:
 
     def _restart(self, action: Action, restarted: Sequence[Step]) -> bool:
         """Give up at the first failure, because a second stopped machine would end the majority."""
-        machines = [step.machine for step in restarted if step.machine in self._reachable]
+        changed = [
+            key for key, each in self._observed.items() if each.has_new_environment or not each.is_serving
+        ]
+        machines = [step.machine for step in restarted if step.machine in changed]
         return all(map(self._succeeds, on_each(machines, action, is_undo=True)))
 
     def _attempt(self, *actions: Action, is_undo: bool = False, among: Sequence[Step] | None = None) -> bool:
@@ -166,6 +169,6 @@ def _describe_state(observed: Mapping[int, Observation], names: Sequence[str]) -
     else:
         text = "The previous version is serving" + (", with the new files" if seen.has_new_files else "")
     if upgraded := [name for name, each in serving.items() if each.has_new_environment]:
-        text += f", in the new environment on {listed(upgraded)}"
+        text += ", in the new environment" + (f" on {listed(upgraded)}" if len(upgraded) < len(names) else "")
     missing = [name for name in names if name not in serving]
     return [text, f"It does not answer on {listed(missing)}"] if missing else [text]

@@ -21,7 +21,6 @@ from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.deploy.layout import (
     BACKUP,
     GAME,
-    KEEP,
     LOG,
     MANIFEST,
     REPLY_MARKER,
@@ -115,21 +114,19 @@ def _facts(prepared: Sequence[Prepared]) -> list[Facts]:
     return [each.facts for each in prepared if each.facts]
 
 
-def activate(prepared: Sequence[Prepared], progress: Progress, *, keep: bool = False) -> bool:
+def activate(prepared: Sequence[Prepared], progress: Progress) -> bool:
     """Install the game on its first machine, or update the machines that run it.
 
-    Returns whether nothing is left to do; otherwise the server has said what. With `keep`, the uploads stay
-    for further stages. Raises ClusterError.
+    Returns whether nothing is left to do; otherwise the server has said what. Raises ClusterError.
     """
-    arguments = [KEEP] if keep else []
     if len(prepared) > 1:
-        return _update_several(prepared, progress, arguments)
+        return _update_several(prepared, progress)
     continues = (
         "The server completes this deployment or undoes it by itself, and logs that in "
         f"{prepared[0].plan.home}/{LOG}. To see the result, deploy again"
     )
     try:
-        return msgspec.json.decode(prepared[0].run("activate", *arguments), type=bool)
+        return msgspec.json.decode(prepared[0].run("activate"), type=bool)
     except ConnectionLost as error:
         raise ClusterError(f"{error}. {continues}") from None
     except KeyboardInterrupt:
@@ -137,15 +134,19 @@ def activate(prepared: Sequence[Prepared], progress: Progress, *, keep: bool = F
         raise
 
 
-def _update_several(prepared: Sequence[Prepared], progress: Progress, arguments: Sequence[str]) -> bool:
+def _update_several(prepared: Sequence[Prepared], progress: Progress) -> bool:
     machines = _RemoteMachines(prepared)
     try:
         carry_out(decide(_facts(prepared)), machines, progress.say)
+    except ClusterError:
+        for each in prepared:
+            each.discard()
+        raise
     except KeyboardInterrupt:
         stopped = ", and the game may be STOPPED" if stops_game(prepared) else ""
         progress.say(f"The update is incomplete{stopped}. Deploy again to complete it.")
         raise
-    results = [machines.run(machine, "conclude", *arguments) for machine in range(len(prepared))]
+    results = [machines.run(machine, "conclude") for machine in range(len(prepared))]
     return all(msgspec.json.decode(result, type=bool) for result in results)
 
 

@@ -22,6 +22,7 @@ NO_ANSWER: Final = "no gossip process on this host is responding"
 FORECAST_ALERTS: Final[tuple[AlertName, ...]] = ("disk-filling", "history-short")
 """A new release or a lower budget can raise these, although the restart has succeeded."""
 WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
+    "libraries-differ",
     "settings-differ",
     "settings-wait",
     "operation-blocked",

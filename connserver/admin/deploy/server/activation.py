@@ -39,22 +39,19 @@ def activate(game: GameDirectory) -> bool:
 
 def conclude(game: GameDirectory, *, is_first: bool = False) -> bool:
     """Finish a deployment whose steps have succeeded on all machines; returns whether nothing is missing."""
-    complete(game)
+    game.commit()
+    link_program(game)
+    before = None if is_first else ThisMachine(game).before
     new = Commands(Path(sys.executable), game.path)
     if feature_level(load_cluster(game.path / SETTINGS)) < KNOWN:
         try:
             new.output("upgrade", "--finish", "--yes")
         except ClusterError as error:
-            raise ClusterError(
-                f"the new version is serving, but the upgrade of ConnServer is unfinished: {error}"
-            ) from None
-    return report_outcome(new, {} if is_first else ThisMachine(game).before.job_alerts, is_first=is_first)
-
-
-def complete(game: GameDirectory) -> None:
-    """Record that the service runs the staged game."""
-    game.commit()
-    link_program(game)
+            problem = f"the upgrade of ConnServer is unfinished: {error}"
+            if before is None or before.facts.changes_environment:
+                raise ClusterError(f"the new version of the game is serving, but {problem}") from None
+            print(f"Note: {problem}")
+    return report_outcome(new, before.job_alerts if before else {}, is_first=is_first)
 
 
 def _install(game: GameDirectory, new: Commands) -> None:

@@ -133,7 +133,7 @@ def _with_findings(
     if findings.start_refusal and not is_live:
         raise ClusterError(
             f"the new libraries need a stop, after which the game would not start: {findings.start_refusal}. "
-            "Change the libraries in a deployment that neither adds nor moves plugins, and deletes no data"
+            "Use a separate deployment to add or move plugins, to change the login, or to delete data"
         )
     return facts
 

@@ -10,12 +10,13 @@ from contextlib import suppress
 from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.copies import copy_notice
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.service import unit_name
 from connserver.admin.polling import attempts
-from connserver.cluster.admin_api.status import Status
+from connserver.cluster.admin_api.status import ProcessStatus
 from connserver.cluster.states import BACKUP, CERTIFICATES, CHECKING, ProcessStateName
 from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.errors import ClusterError, ConnServerError
@@ -33,7 +34,7 @@ def job_alerts(commands: Commands) -> dict[str, str]:
     with suppress(ConnServerError):
         config = load_cluster(commands.directory / SETTINGS)
         with Admin(config, Locations(config), lazy=True) as admin:
-            return _problems(try_status(admin))
+            return _problems(_local_jobs(admin))
     return {}
 
 
@@ -56,7 +57,7 @@ def certificate_check(config: ClusterConfig, *, is_required: bool) -> Callable[[
         if file is None or file.exists():
             return
         with Admin(config, Locations(config), lazy=True) as admin:
-            before = _problems(try_status(admin)).get(CERTIFICATES, "") if was_attempted else ""
+            before = _problems(_local_jobs(admin)).get(CERTIFICATES, "") if was_attempted else ""
             if was_attempted:
                 _retry_jobs(config)
             problem = _await_job(admin, CERTIFICATES, before, file.exists)
@@ -85,6 +86,8 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
     if is_first:  # the secrets of providers can be checked only now that the cluster runs
         faults = json.loads(commands.output("check", "--production", "--json", check=False))["faults"]
         problems += [f"{fault['message']} (on the server)" for fault in faults]
+    if notice := copy_notice(config):
+        print(notice)
     if not any(problems):
         print(f"{config.cluster.name} is deployed{_address(config)}")
         return True
@@ -100,11 +103,10 @@ def _await_job(
     """Wait until a job has succeeded or failed, and return its problem or ""."""
     started, is_announced, result = time.monotonic(), False, ""
     for _ in attempts(admin.clock, WAIT_S, POLL_INTERVAL_S):
-        status = try_status(admin)
-        problem = _problems(status).get(role, "")
+        rows = _local_jobs(admin)
+        problem = _problems(rows).get(role, "")
         if problem and (problem != problem_before or time.monotonic() - started > RETRY_WAIT_S):
             return problem
-        rows = status.processes if status else ()
         result = next((row.endpoint for row in rows if row.role == role), "")
         if result and not problem and not result.endswith(CHECKING) and is_done():
             return ""
@@ -118,9 +120,13 @@ def _await_job(
     return f"{JOBS[role].capitalize()} is not there yet; {advice}"
 
 
-def _problems(status: Status | None) -> dict[str, str]:
-    rows = status.processes if status else ()
-    return {row.role: row.reason for row in rows if row.role in JOBS and row.state in SETTLED and row.reason}
+def _local_jobs(admin: Admin) -> list[ProcessStatus]:
+    status, nodes = try_status(admin), {node.name for node in admin.config.host_nodes}
+    return [row for row in status.processes if row.role in JOBS and row.node in nodes] if status else []
+
+
+def _problems(jobs: list[ProcessStatus]) -> dict[str, str]:
+    return {row.role: row.reason for row in jobs if row.state in SETTLED and row.reason}
 
 
 def _address(config: ClusterConfig) -> str:

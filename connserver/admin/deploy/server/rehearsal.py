@@ -23,6 +23,8 @@ from connserver import system
 from connserver.admin.plugins.check import LOAD_TIMEOUT_S
 from connserver.admin.plugins.consent import Harm, Risks
 from connserver.admin.plugins.folders import plugin_name
+from connserver.config import is_one_machine
+from connserver.config.active_settings import active_config
 from connserver.config.serialization import from_text
 from connserver.errors import ConnServerError, PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS
@@ -107,7 +109,7 @@ class Rehearser:
         self.findings = Findings()
         self._config, self._game = from_text(request.config), Path(request.game)
         self._python = request.python
-        self._loader = PluginLoader(StagingFolder(folder), {})
+        self._loader = PluginLoader(StagingFolder(folder), {}, blocked=self._config.local.blocked_plugin)
         self._code: dict[str, bytes] = {}
         self._probed: set[tuple[Path, ...]] = set()
 
@@ -186,7 +188,9 @@ class Rehearser:
             old = Declarations.unpack(kept.declarations)
             repaired = with_folders(kept, folders, self._loader, self._code, old)
             table = self._loader.load(repaired, self._code).table
-            if self._config.auth.provider == "plugin":
+            # Several machines start with the active settings, whatever their files say.
+            at_start = self._config if is_one_machine(self._config.nodes) else active_config(self._config)
+            if at_start.auth.provider == "plugin":
                 table.require_login()
             refuse_unattended(repaired, table, store)
         except PluginLoadError as error:

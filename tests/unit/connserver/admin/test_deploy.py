@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import zipfile
 from hashlib import sha256
 from importlib import metadata
@@ -11,22 +12,24 @@ from unittest.mock import Mock
 
 import msgspec
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from connserver import system
 from connserver.admin.deploy import plan as planning
+from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import Manifest
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
-from connserver.admin.deploy.server import activation, convergence
 from connserver.admin.deploy.server.game_directory import GameDirectory
-from connserver.admin.deploy.server.preparation import remove_other_environments
+from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import MARKER
-from connserver.admin.deploy.wheel import build_wheel, installed_files
+from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
-from tests.support.plugin_folders import plugin_folder
+from connserver.plugin.requirements import applies
 
 SETTINGS = """\
 [cluster]
@@ -173,6 +176,20 @@ def test_the_wheel_has_the_code_and_the_requirements():
     packed = metadata.PathDistribution(next(path for path in wheel.iterdir() if "dist-info" in path.name))
     assert packed.requires == metadata.requires("connserver")
     assert {"gateway/server.py", "connserver/admin/deploy/install.sh"} <= {*map(str, packed.files)}
+    assert all((wheel / "connserver/admin/deploy" / name).exists() for name in LOCKS)
+
+
+def test_the_locks_have_all_that_a_server_needs():
+    needed = [Requirement(line) for line in metadata.requires("connserver")]
+    locked = locked_versions()
+    for each in (each for each in needed if applies(each, ["world", "providers"])):
+        assert locked[canonicalize_name(each.name)] in each.specifier
+
+
+def test_a_closed_pipe_on_windows_is_not_blamed_on_the_files():
+    pipe = Mock(write=Mock(side_effect=OSError(errno.EINVAL, "Invalid argument")))
+    with pytest.raises(BrokenPipeError):
+        upload._send([("name", b"content", 0o644)], Mock(), pipe)
 
 
 @pytest.mark.posix("servers run Linux")
@@ -206,8 +223,10 @@ class TestGameDirectory:
             assert read(game.staged)["local.toml"] == "own"
         game.switch()
         assert read(game.path) == self.NEW | own
-        game.restore()
-        assert read(game.path) == self.OLD | own
+        GameDirectory(game.upload).restore()  # each step can have a process of its own
+        assert read(game.path) == self.OLD | own and not game.is_switched
+        GameDirectory(game.upload).switch()
+        assert read(game.path) == self.NEW | own and game.is_switched
 
     def test_a_deployment_after_a_power_failure_removes_the_files_of_both_versions(self):
         self.staged(self.NEW).switch()
@@ -222,31 +241,10 @@ class TestGameDirectory:
             game.stage()
 
 
-@pytest.mark.parametrize("allow_harm", [False, True])
-@pytest.mark.parametrize("flags", [(), ("--allow-harm",)])
-def test_an_undo_allows_harm_if_the_deployment_did_and_the_previous_release_knows_the_flag(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...], allow_harm: bool
-) -> None:
-    folder = plugin_folder(tmp_path, "toys", "")
-    config = Mock(plugins=[Mock(path=folder)], gateway=Mock(files=None))
-    monkeypatch.setattr(convergence, "load_cluster", lambda file: config)
-    monkeypatch.setattr(activation, "_is_running", lambda commands: True)
-    monkeypatch.setattr(activation, "_ensure_service", Mock())
-    rows = [{"name": "toys", "group": 0, "digest": "new", "folder": str(folder)}]
-    old, new = (
-        Mock(directory=tmp_path, python=tmp_path, ask=lambda *words: {"routes": rows, "plugins": rows})
-        for _ in range(2)
-    )
-    old.output.return_value = " ".join(["Options: --yes", *flags])
-    activation._roll_back(Mock(manifest=Mock(allow_harm=allow_harm)), old, new, "game")
-    new.run.assert_called_with(
-        "plugin", "reload", "toys", folder, "--groups=all", *["--allow-harm"] * allow_harm
-    )
-    old.run.assert_called_with("plugin", "reload", "toys", folder, "--groups=all", *flags * allow_harm)
-
-
 def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) -> None:
     for name in ("serving", "failed", "failed again", "serving"):
         (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / name / COMPLETE).touch()
+        (tmp_path / "half built").mkdir()
         remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}

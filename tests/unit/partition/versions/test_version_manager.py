@@ -267,6 +267,43 @@ def test_reload_and_rollback_with_migrations(world: World, tmp_path: Path) -> No
     assert world.runs() == "2.0"
 
 
+def renaming(folder: Path, schema: int, more: str = "", *, since: int = 2) -> Path:
+    """A version whose field is named after its schema. It has the migrations to `since` and later ones."""
+    source = f"@plugin.kind('pet', schema={schema})\nclass Pet(Object):\n    f{schema}: int = 0\n"
+    for to in range(since, schema + 1):
+        source += f"plugin.migrate(Pet, to={to}, renamed={{'f{to - 1}': 'f{to}'}})\n"
+    return plugin_folder(folder / "pets", "pets", source + more)
+
+
+@pytest.mark.parametrize(("since", "way_back"), [(2, [1]), (2, [2, 1]), (3, [2, 1])])
+def test_reloads_go_back_over_several_schemas(
+    world: World, tmp_path: Path, since: int, way_back: list[int]
+) -> None:
+    world.install(renaming(tmp_path, 3, since=since))
+    stored(world, 3, f3=7)
+    for schema in way_back:
+        world.install(renaming(tmp_path, schema))
+    world.store.bind(world.started().current.table.kinds)
+    pet: Any = world.store.live(OID)
+    assert pet.f1 == 7
+
+
+def test_repaired_files_replace_an_unloadable_lender_only_if_they_can_read_the_data(
+    world: World, tmp_path: Path
+) -> None:
+    (library := tmp_path / "library").touch()
+    world.install(renaming(tmp_path, 2, f"open({str(library)!r}).close()"))
+    stored(world, 2, f2=7)
+    world.install(renaming(tmp_path, 1))
+    library.unlink()
+    worker = new_version_manager(world.config, tmp_path / "n2", 0)
+    renaming(tmp_path, 1, "# edited")
+    with pytest.raises(PluginLoadError, match="down=True"):
+        worker.load_from(world.store, last_resort=True)
+    renaming(tmp_path, 2)
+    worker.load_from(world.store, last_resort=True)
+
+
 def test_the_http_routes_of_a_new_plugin_are_reported(world: World, tmp_path: Path) -> None:
     code = (
         "from connserver import Context, HttpRequest, Plugin\n"
