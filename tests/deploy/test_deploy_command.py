@@ -118,7 +118,11 @@ class Machine:
                 (python.parents[1] / marker).touch()
         command = [sys.executable, "-P", "-m", "connserver.cli", "deploy", "root@server", "--yes", *words]
         return subprocess.Popen(
-            command, cwd=self.game, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            ["unshare", "--net", *command],
+            cwd=self.game,
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
         )
 
     def deploy(self, *words: str, status: int = 0) -> str:

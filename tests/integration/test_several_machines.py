@@ -1,4 +1,4 @@
-"""Runs docs/several-machines.md verbatim. Each machine is a network namespace with its own folder.
+"""Runs docs/several-machines.md and its reference verbatim. Each machine is a network namespace.
 
 One client stays connected while a single-machine cluster leaves the embedded PostgreSQL, grows and goes
 through every change. Every acknowledged write must survive.
@@ -24,7 +24,8 @@ from tests.support.cluster import wait_for
 from tests.support.network import machines, possible
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs/several-machines.md"
+PAGES = (ROOT / "docs/reference/several-machines.md", ROOT / "docs/several-machines.md")
+"""The reference builds the cluster by hand. tests/deploy runs the guide's `deploy`."""
 ADDRESSES = {
     "first": "10.77.0.11",
     "second": "10.77.0.12",
@@ -37,8 +38,6 @@ EACH = ("first", "second", "third")
 LATER = ("fourth", "fifth")
 PLACES = {"each": EACH, "others": EACH[1:], "": ()}
 """Where blocks run that do not name one machine."""
-LATE = ("Adding and removing nodes", "Splitting a group")
-"""Sections that run after those that follow them, which name the first three machines."""
 TOKEN = "cs1_…"
 LOCAL_NODES = '\n[[nodes]]\nname = "n2"\n[[nodes]]\nname = "n3"\n'
 """A new game has three nodes, which the first invitation reduces to one."""
@@ -170,21 +169,11 @@ def three(postgres: str) -> Iterator[Machines]:
 
 
 def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:
-    """Run all code blocks of the page. `before` has extra actions to run before the command with a given
+    """Run all code blocks of the pages. `before` has extra actions to run before the command with a given
     text.
     """
-    heads = {}
-    for number, line in enumerate(PAGE.read_text().splitlines(), 1):
-        if line.startswith("## "):
-            heads[number] = line.removeprefix("## ")
-    assert {*LATE} <= {*heads.values()}
-
-    def turn(block: Any) -> int:
-        head = heads[max(number for number in heads if number < block.line)]
-        return head in LATE
-
     tokens: list[str] = []
-    for block in sorted(tools["blocks_of"](PAGE), key=turn):
+    for file, block in ((each, block) for each in PAGES for block in tools["blocks_of"](each)):
         text = "\n".join(block.lines)
         if block.language == "toml":
             (page.world("first") / "cluster.toml").write_text(text + LOCAL_NODES)
@@ -198,7 +187,7 @@ def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable
                 typed = command.replace(TOKEN, tokens.pop(0)) if TOKEN in command else command
                 status, output = page.run(machine, typed)
                 tokens += re.findall(r"cs1_\S+", output)
-                assert status == 0, f"{PAGE.name}:{block.line} on {machine}:\n{output}"
+                assert status == 0, f"{file}:{block.line} on {machine}:\n{output}"
                 assert tools["missing_line"](shown, output) is None, output
 
 

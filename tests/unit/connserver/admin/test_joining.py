@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.host.tasks import HostTask
+from connserver.admin.joining.bundle import Bundle
 from connserver.admin.joining.invitations import Invitation, Invitations
 from connserver.admin.joining.inviter import Inviter
 from connserver.admin.joining.join import Joined, join_cluster
@@ -28,6 +29,7 @@ from connserver.cluster.admin_api.status import OperationStatus
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, load_cluster
+from connserver.config.new_node import new_node
 from connserver.config.shared import digest_of, nodes_in, shared_text
 from connserver.errors import ClusterError, StorageError
 from connserver.runtime.file_transfer import CHUNK_BYTES, FileEntry, target_of
@@ -158,6 +160,19 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, database: Mock) -> 
     thread.join()
     cluster.inviter.close()
     cluster.context.destroy(linger=0)
+
+
+def test_a_machine_gets_what_it_needs_to_publish_and_to_copy_backups(cluster: Cluster, monkeypatch) -> None:
+    monkeypatch.setattr("connserver.admin.joining.bundle.PublishedFiles", Mock())
+    (cluster.folder / "rclone.secret").write_text("[offsite]\nkey_file = sftp.key\n")
+    (cluster.folder / "sftp.key").write_text("key")
+    bundle = Bundle(cluster.load(f'{FILE}[backup]\nrclone_config_file = "rclone.secret"'))
+    assert {"rclone.secret", "sftp.key", "web/index.html"} <= bundle.sources.keys()
+
+
+def test_a_private_gateway_stays_private_on_a_new_machine(cluster: Cluster) -> None:
+    config = cluster.load(f'{FILE}gateways = ["127.0.0.1:9000"]')
+    assert new_node(config, "n2", "10.77.0.12", None, 1).gateways == config.nodes[0].gateways
 
 
 def test_a_machine_gets_the_settings_secrets_plugins_and_public_web_files(cluster: Cluster) -> None:

@@ -51,6 +51,7 @@ plugin.providers.append(Bank())
         (NO_PROXY | PUBLIC, "tls_certificate_file", ""),
         (NO_PROXY | TLS, "gateways", ""),
         (PUBLIC, "", "gateways"),
+        (NO_PROXY | PUBLIC | {"https.domain": '"game.test"'}, "", "gateways"),
         (INSECURE, "insecure_network", ""),
         ({"auth.provider": '"anonymous"', "auth.allow_anonymous": "true"}, "provider", ""),
         ({"gateway.trusted_proxies": '["::/0"]'}, "trusted_proxies", ""),
@@ -84,6 +85,13 @@ def check(file: Path, *flags: str) -> Result:
     return CliRunner().invoke(
         check_command, arguments, obj=options, standalone_mode=False, catch_exceptions=False
     )
+
+
+@pytest.mark.parametrize(("cores", "groups", "has_room"), [(2, 1, False), (8, 1, True), (8, 4, False)])
+def test_unused_cores_are_mentioned(tmp_path, monkeypatch, cores: int, groups: int, has_room: bool) -> None:
+    monkeypatch.setattr("connserver.system.usable_cores", lambda: cores)
+    (file := tmp_path / "cluster.toml").write_text(f"cluster.partition_groups = {groups}")
+    assert ("CPU cores" in check(file, "--production").stdout) == has_room
 
 
 @pytest.mark.slow
