@@ -28,7 +28,8 @@ from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions, abort_with_traceback
 from connserver.runtime.timers import CoalescedTimers
-from connserver.storage.embedded import embedded_dsn
+from connserver.storage.embedded import embedded_dsn, socket_folder
+from connserver.storage.network import end_redirect
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.replacement import store_replacement, stored_replacement
 from connserver.system import cpu_wait, idle_cpu_s
@@ -437,8 +438,10 @@ class Daemon:
                     self._folder.keep_level(level)
                 case StoreSettings(settings):
                     store_settings(self._folder.path, settings)
-                case StoreArchive(replacement):
-                    store_replacement(self._options.config, replacement)
+                case StoreArchive(replacement, proposal):
+                    if replacement != stored_replacement(self._options.config):
+                        end_redirect(socket_folder(self._options.locations.storage_dir))
+                    store_replacement(self._options.config, replacement, proposal)
                     self._eras.start_over()
         except OSError as error:
             log.error("folder.cannot_write", folder=str(self._folder.path), reason=str(error))

@@ -63,9 +63,10 @@ class StoreSettings(Struct, frozen=True):
 
 
 class StoreArchive(Struct, frozen=True):
-    """Store the database that replaces a lost one. If that fails, the process exits."""
+    """Store the state of `gossip.archive_choice`. If that fails, the process exits."""
 
     replacement: ArchiveReplacement
+    proposal: ArchiveReplacement
 
 
 class Reconnect(Struct, frozen=True):

@@ -29,7 +29,6 @@ from connserver.cluster.admin_api.topology import (
 )
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
-    ArchiveReplacement,
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -51,6 +50,7 @@ from gossip.admin.last_copies import unarchived_groups
 from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
 from gossip.alerts.local import clock_alerts, local_alerts
+from gossip.archive_choice import ArchiveChoice
 from gossip.bootstrap import NodePlacement
 from gossip.cluster_view import ClusterView, place_of
 from gossip.effects import (
@@ -152,7 +152,8 @@ class GossipNode:
         )
         self._impairments = Impairments(Checks(archive.state, probes))
         self._logs = logs
-        self._archive = startup.archive
+        self._archive = ArchiveChoice(startup.archive, startup.wall_ms)
+        self._stored_archive = StoreArchive(startup.archive.current, startup.archive.proposal)
         self._wall_ms = startup.wall_ms
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
@@ -178,6 +179,8 @@ class GossipNode:
         self._reconnect(now)
         self._update_links(now)
         self._update_settings(now)
+        self._archive.update(self.admin_answers.cluster, self.admin_answers.routes.entries, now)
+        self._store_archive()
         if self._operations.tick(now):
             self._updates.changed(Urgency.NUMBERS)
         self._update_derived_state(now)
@@ -370,23 +373,21 @@ class GossipNode:
         return Empty()
 
     def _replace_archive(self, request: ReplaceArchive, now: float) -> Empty:
-        """The generation is at least the Unix time, so it also exceeds one that only a dead node knows."""
-        known = [
-            each.archive.generation for each in self.admin_answers.cluster.records.values() if each.archive
-        ]
-        generation = max(self._wall_ms() // 1000, self._archive.generation, *known) + 1
-        self._adopt_archive(ArchiveReplacement(generation, request.dsn))
+        self._archive.replace_with(request.dsn, self.admin_answers.cluster)
+        self._store_archive()
         return Empty()
 
-    def _adopt_archive(self, new: ArchiveReplacement | None) -> None:
-        """Switch to the database that replaces a lost one, unless this node knows a later one."""
-        old = self._archive
-        # The DSNs decide between two commands that chose the same generation.
-        if new and new.dsn and (new.generation, new.dsn) > (old.generation, old.dsn or new.dsn):
-            self._archive, self._replica_commands.doubts_archive_until = new, -inf
-            self._effects.append(StoreArchive(new))
-            self._warn("archive.replaced", generation=new.generation)
-            self._updates.changed(Urgency.AT_ONCE)
+    def _store_archive(self) -> None:
+        """Store any change of the archive's database, and then publish it."""
+        state = StoreArchive(self._archive.current, self._archive.proposal)
+        if state == self._stored_archive:
+            return
+        if (new := state.replacement) != self._stored_archive.replacement:
+            self._replica_commands.doubts_archive_until = -inf
+            self._warn("archive.replaced", generation=new.generation, holder=new.node)
+        self._stored_archive = state
+        self._effects.append(state)
+        self._updates.changed(Urgency.AT_ONCE)
 
     def _activate_level(self, level: int) -> None:
         """Store and activate a higher feature level."""
@@ -426,7 +427,8 @@ class GossipNode:
         for record in records:
             try:
                 if self.records.peers.receive(record):
-                    self._adopt_archive(record.archive)
+                    self._archive.adopt(record.archive)
+                    self._store_archive()
                     self._updates.changed(Urgency.STATE)
             except ValueError as error:
                 self._warn("record.refused", node=peer, about=record.node[:40], reason=str(error))
@@ -587,6 +589,7 @@ class GossipNode:
             *clock_alerts(self.clocks, now),
             *self.settings.alerts(self.admin_answers.cluster),
             *self._operations.alerts(),
+            *self._archive.alerts(self.admin_answers.cluster, self.admin_answers.routes.entries),
             *self._impairments.alerts(self.identity.node, self.admin_answers.routes.entries),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
@@ -620,7 +623,8 @@ class GossipNode:
             planned=[*self._view.planned_groups.firsts],
             task=reports.task,
             failed_steps=self._operations.failed_steps(),
-            archive=self._archive if self._archive.generation else None,
+            archive=self._archive.current if self._archive.current.generation else None,
+            archive_proposal=self._archive.proposal if self._archive.proposal.generation else None,
             notifier=reports.notifier,
             checks=self._impairments.checks.results,
         )

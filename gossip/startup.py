@@ -15,7 +15,6 @@ from msgspec import Struct, field
 from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import ArchiveReplacement
 from connserver.cluster.release import release
 from connserver.config import Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
@@ -24,8 +23,9 @@ from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.errors import ConfigError
 from connserver.limits import SMALL_CLUSTER_NODES
 from connserver.protocol.ids import PARTITIONS
-from connserver.storage.replacement import stored_replacement
+from connserver.storage.replacement import fails_over, stored_proposal, stored_replacement
 from connserver.system import usable_cores
+from gossip.archive_choice import StartupArchive
 from gossip.membership.membership import MembershipTiming
 from gossip.peers.admission import NodeIdentity
 from gossip.peers.handshake import process_id
@@ -62,7 +62,7 @@ class StartupState(Struct, frozen=True, kw_only=True):
     crashes: Sequence[WorkerCrash] = ()
     level: int = FeatureLevel.FIRST
     settings: StartupSettings = field(default_factory=StartupSettings)
-    archive: ArchiveReplacement = field(default_factory=ArchiveReplacement)
+    archive: StartupArchive = field(default_factory=StartupArchive)
 
 
 def read_startup_state(
@@ -87,7 +87,12 @@ def read_startup_state(
         wall_ms=lambda: round(time.time() * 1000),
         clock=time.monotonic,
         timing=timing,
-        archive=stored_replacement(config),
+        archive=StartupArchive(
+            stored_replacement(config),
+            stored_proposal(config),
+            fails_over(config),
+            has_history=config.storage.history_days > 0,
+        ),
         crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),
         settings=StartupSettings(
             stored=_stored_settings(config, node, folder),

@@ -108,8 +108,9 @@ class WorkerState:
 
     def protect(self, role: Role) -> None:
         """Keep a checkpoint while the archive is unusable, and follow a replacement of the database."""
-        if (dsn := stored_replacement(self._config).dsn) and dsn != self._access.dsn:
-            self._access.dsn = dsn
+        access, current = self._access, stored_replacement(self._config)
+        if (database := (current.dsn or access.dsn, current.rank)) != (access.dsn, access.rank):
+            access.dsn, access.rank = database
             if self.archiver is not None:
                 self.archiver.wake()
         is_loaded = self.backup is not None and self.backup.era == role.era

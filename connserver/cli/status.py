@@ -118,10 +118,13 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
 
     storage = status.storage
     storage_error = f": {storage.error}" if storage.error else ""
+    holder = f" on {storage.node}" if storage.node else ""
     failure = describe_failure(cluster.config.local.state_dir / cluster.config.cluster.name)
     return Group(
         words(f"cluster {status.cluster}", style="bold"),
-        words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
+        words(
+            f"storage {storage.state}{holder}, {storage.lag_ops} operations not archived yet{storage_error}"
+        ),
         *map(words, _backup_lines(status)),
         *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
         *map(_operation_line, status.operations),

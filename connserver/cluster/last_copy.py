@@ -16,6 +16,9 @@ REPAIR_ARCHIVE: Final = (
     "Bring PostgreSQL back or, if it is lost, create an empty database and run `cs-cluster storage move DSN` "
     "(its `--help` covers the embedded server)"
 )
+AWAIT_FAILOVER: Final = (
+    "Wait until PostgreSQL returns or another machine takes over, as `cs-cluster status` shows"
+)
 
 
 def depends_on_archive(group: GroupStatus, stopping: Collection[str]) -> bool:

@@ -120,6 +120,8 @@ WarningAlertName = Literal[
     "plugin-quarantined",
     "libraries-differ",
     "libraries-outdated",
+    "archive-failover",
+    "history-left-behind",
     "storage-lagging",
     "storage-behind",
     "sql-stale",
@@ -131,3 +133,5 @@ WarningAlertName = Literal[
 AlertName = CriticalAlertName | WarningAlertName
 ReportedAlertName: TypeAlias = Extensible[AlertName | Literal[""]]
 """Earlier releases send no name."""
+STORAGE: Final = "storage"
+"""The role and name of the process that runs or monitors PostgreSQL."""

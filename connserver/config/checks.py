@@ -412,15 +412,16 @@ def _check_dsn(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _check_shared_storage(config: ClusterConfig) -> Iterator[Problem]:
-    if config.storage.dsn:
+    if config.storage.dsn or (system.HAS_UNIX_SOCKETS and not config.cluster.insecure_network):
         return
     for index, node in enumerate(config.nodes):
         if node.host != config.nodes[0].host:
             yield Problem(
                 ("nodes", index, "host"),
                 f"this node is on {node.host} and others on {config.nodes[0].host}, so they need a "
-                "PostgreSQL that all of them can reach (the embedded one serves one machine); write its dsn "
-                "under [storage], or move a running cluster there with `cs-cluster storage move`",
+                "PostgreSQL that all of them can reach (on Windows or with insecure_network, the embedded "
+                "one serves one machine); write its dsn under [storage], or "
+                "move a running cluster there with `cs-cluster storage move`",
             )
             return
 

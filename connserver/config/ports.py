@@ -41,10 +41,20 @@ def worker_ports(config: ClusterConfig, node: str, groups: int = 0) -> tuple[int
     return tuple(ports)
 
 
+def database_port(config: ClusterConfig, node: str) -> int:
+    """The port of a node's embedded PostgreSQL: below its machine's ports for gossip and invitations."""
+    own = config.node(node)
+    starts = sorted(other.gossip_port for other in config.nodes if other.host == own.host)
+    taken = {gateway.port for other in config.nodes if other.host == own.host for gateway in other.gateways}
+    free = (port for port in range(starts[0] - 2, 0, -1) if port not in taken)
+    return next(islice(free, starts.index(own.gossip_port), None), 0)
+
+
 def node_ports(config: ClusterConfig, node: str, groups: int = 0) -> list[int]:
     """All ports of a node for other machines, in ascending order. `groups`: see `worker_ports`."""
     start = config.node(node).gossip_port
-    return sorted([*range(start, start + GOSSIP_PORTS), *worker_ports(config, node, groups)])
+    database = [database_port(config, node)] if config.shares_embedded else []
+    return sorted([*database, *range(start, start + GOSSIP_PORTS), *worker_ports(config, node, groups)])
 
 
 def ranges(ports: Iterable[int]) -> str:

@@ -442,6 +442,12 @@ class ClusterConfig:
         return self.local.secrets.cluster_secret_file
 
     @property
+    def shares_embedded(self) -> bool:
+        """Whether nodes on several machines use the embedded PostgreSQL."""
+        is_embedded = not self.storage.dsn and self.storage.dsn_file is None
+        return is_embedded and len({node.host for node in self.nodes}) > 1
+
+    @property
     def obtains_certificate(self) -> bool:
         """Whether this host gets its TLS certificate from an authority by itself."""
         return bool(self.https.domain) and self.gateway.tls_certificate_file is None

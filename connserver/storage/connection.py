@@ -25,7 +25,7 @@ from psycopg.rows import TupleRow
 
 from connserver import system
 from connserver.errors import DatabaseUnreachable, StorageError
-from connserver.storage import loopback
+from connserver.storage import loopback, network
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 OLDEST_SERVER: Final = 15
@@ -141,7 +141,8 @@ class BoundedConnection(psycopg.Connection[TupleRow]):
 def connection_options(dsn: str) -> dict[str, str | int | None]:
     """What to pass to libpq for a DSN, which can include a password. OSError if the server is not running."""
     options = CONNECTION_OPTIONS | conninfo_to_dict(dsn)
-    return options | loopback.client_options(str(options.get("host", "")))
+    host = str(options.get("host", ""))
+    return options | loopback.client_options(host) | network.client_options(host)
 
 
 def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
@@ -215,6 +216,7 @@ def describe_dsn(dsn: str) -> str:
         parts = conninfo_to_dict(dsn)
     except psycopg.Error:  # its message can contain the password
         parts = {"host": "@"}
+    parts |= network.client_options(str(parts.get("host", "")))
     host = str(parts.get("host") or parts.get("hostaddr") or "local socket")
     port = str(parts.get("port") or 5432)
     # If a password contains one of :/@, a part of it is parsed as host or port and would be shown.

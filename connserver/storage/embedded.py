@@ -27,7 +27,7 @@ from typing import Final
 
 from connserver import system
 from connserver.errors import StorageError
-from connserver.storage import loopback
+from connserver.storage import loopback, network
 from connserver.storage.account import Account, death_signal_program, own_account
 from connserver.storage.lock import StateLock
 from connserver.storage.orphans import names_unknown_process, terminate_orphans
@@ -37,6 +37,7 @@ from connserver.util.accounts import owner_of
 
 USER: Final = "connserver"
 """The only database role. On a Unix socket it needs no password, because only its owner can reach that."""
+DATA_FOLDER: Final = f"pg{MAJOR}"
 PORT: Final = 5432
 """Only part of the socket's file name. The DSN states it so that PGPORT cannot override it."""
 MAX_SOCKET_FOLDER_BYTES: Final = 79
@@ -98,24 +99,30 @@ class EmbeddedPostgres:
 
     `settings` are PostgreSQL parameters. `start` blocks until the server is ready; `launch` and `poll` do
     not, except that `launch` downloads missing binaries unless `install` was called first. After EXITED,
-    `launch` may be called again.
+    `launch` may be called again. `programs_in` is another state directory, whose binaries it shares.
     """
 
     def __init__(
-        self, state_dir: Path, settings: Mapping[str, str] | None = None, *, lock: StateLock
+        self,
+        state_dir: Path,
+        settings: Mapping[str, str] | None = None,
+        *,
+        lock: StateLock,
+        programs_in: Path | None = None,
     ) -> None:
         self.state = Path(state_dir).resolve()
         self.settings = {**SETTINGS, **postgres.durable_settings(), **(settings or {})}
         self.exit_status: int | None = None
         self._lock = lock
+        self._programs_in = programs_in or self.state
         self._stage = Stage.STOPPED
         self._process: postgres.Process | None = None
         self._unfinished: Path | None = None
         self._progress: Callable[[str], None] = lambda _: None
         self._account: Account
         self._programs: Path | None = None
-        self._data = self.state / f"pg{MAJOR}"
-        self._sockets: Path
+        self._data = self.state / DATA_FOLDER
+        self.sockets: Path
         self._ports: list[int] = []
         """The loopback ports that this start has tried; the last is the server's."""
 
@@ -142,7 +149,7 @@ class EmbeddedPostgres:
     @property
     def dsn(self) -> str:
         """The DSN of the server; valid after `launch`, and the same after restarts. Pass it to `connect`."""
-        return _dsn(self._sockets)
+        return _dsn(self.sockets)
 
     def start(self, timeout_s: float = 60.0) -> str:
         """Start the server and wait until it is ready; returns the DSN."""
@@ -154,7 +161,7 @@ class EmbeddedPostgres:
         self._account = own_account()
         self._check_reachable()
         self._check_data()
-        self._programs = find_programs(self._account, self.state, on_progress)
+        self._programs = find_programs(self._account, self._programs_in, on_progress)
 
     def launch(self, on_progress: Callable[[str], None] | None = None) -> None:
         """Terminate orphaned servers, then start the server, or initdb if there is no data directory."""
@@ -168,7 +175,10 @@ class EmbeddedPostgres:
         with self._start_errors():
             if self._programs is None:
                 self.install(self._progress)
-            self._prepare()
+            self.prepare()
+            self._remove_temporary()
+            if "listen_addresses" not in self.settings:
+                network.end_redirect(self.sockets)
             if self._data.exists():
                 self._start_server()
             else:
@@ -191,7 +201,7 @@ class EmbeddedPostgres:
                 self._withdraw()
             elif self._stage is Stage.STARTING and self._is_ready(self._process.pid):
                 if self._ports:
-                    loopback.publish(self._sockets, self._ports[-1], loopback.read_password(self._data))
+                    loopback.publish(self.sockets, self._ports[-1], loopback.read_password(self._data))
                 self._stage = Stage.READY
         return self._stage
 
@@ -218,6 +228,11 @@ class EmbeddedPostgres:
             )
         return self.dsn
 
+    def reload(self) -> None:
+        """Make a running server read its certificates again."""
+        if self._process is not None:
+            postgres.send_signal(self._process, postgres.RELOAD, is_server=True)
+
     def stop(self, timeout_s: float = 10.0) -> None:
         """Stop the server, escalating from a fast shutdown to an immediate shutdown and then SIGKILL."""
         process, self._process = self._process, None
@@ -241,7 +256,7 @@ class EmbeddedPostgres:
         if not system.HAS_UNIX_SOCKETS:
             self._ports.clear()
             with contextlib.suppress(OSError):  # clients then find the port closed
-                loopback.withdraw(self._sockets)
+                loopback.withdraw(self.sockets)
 
     # --- steps of the start -----------------------------------------------------------------------
 
@@ -252,15 +267,16 @@ class EmbeddedPostgres:
         except OSError as error:
             raise StorageError(f"{self.state}: PostgreSQL cannot be started: {error}") from error
 
-    def _prepare(self) -> None:
-        self._sockets = self._create_socket_folder()
+    def prepare(self) -> None:
+        """Create the socket directory, and clean up after an earlier server. `launch` includes this."""
+        self._account = own_account()
+        self.sockets = self._create_socket_folder()
         self._withdraw()
         terminate_orphans(self._work_folders(), self._account)
-        self._remove_temporary()
         # No server uses this directory now: orphans were just terminated, and the lock keeps out new ones.
         # The pid in these files is therefore stale, and may have been reused. If that process cannot be
         # inspected, the files stay and PostgreSQL decides.
-        for path in (self._data / "postmaster.pid", self._sockets / f".s.PGSQL.{PORT}.lock"):
+        for path in (self._data / "postmaster.pid", self.sockets / f".s.PGSQL.{PORT}.lock"):
             if not names_unknown_process(path, self._account):
                 system.remove_file(path, missing_ok=True)
 
@@ -326,8 +342,8 @@ class EmbeddedPostgres:
         if system.HAS_UNIX_SOCKETS:
             command += ["--auth-local=trust", "--auth-host=scram-sha-256"]
         else:
-            loopback.write_password(self._sockets)
-            command += ["--auth=scram-sha-256", f"--pwfile=../{self._sockets.name}/{loopback.PASSWORD_FILE}"]
+            loopback.write_password(self.sockets)
+            command += ["--auth=scram-sha-256", f"--pwfile=../{self.sockets.name}/{loopback.PASSWORD_FILE}"]
         folder = postgres.usable_path(self.state) / self._unfinished.name
         self._process = self._spawn(command, death_signal="TERM", folder=folder)
         self._stage = Stage.INITDB
@@ -341,7 +357,7 @@ class EmbeddedPostgres:
             self.exit_status, self._stage = status, Stage.STOPPED
             raise StorageError(f"{self.state}: initdb failed with status {status}:\n{lines}")
         if not system.HAS_UNIX_SOCKETS:
-            system.replace(self._sockets / loopback.PASSWORD_FILE, unfinished / loopback.PASSWORD_FILE)
+            system.replace(self.sockets / loopback.PASSWORD_FILE, unfinished / loopback.PASSWORD_FILE)
         system.replace(unfinished, self._data)  # initdb has synced its files
         system.sync_directory(self.state)  # on macOS, only this flushes them from the drive's cache
         self._remove_temporary()
@@ -352,7 +368,7 @@ class EmbeddedPostgres:
         assert self._programs is not None
         data = postgres.usable_path(self.state) / self._data.name
         command = [postgres.program(self._programs, "postgres"), "-D", str(data)]
-        for name, value in {**_wal_limit(self.state), **self.settings, **self._choose_address()}.items():
+        for name, value in {**_wal_limit(self.state), **self._choose_address(), **self.settings}.items():
             command += ["-c", f"{name}={value}"]
         self._process = self._spawn(command, death_signal="INT", folder=Path(data.anchor))
         self.exit_status = None
@@ -365,7 +381,7 @@ class EmbeddedPostgres:
             return {"listen_addresses": loopback.HOST, "unix_socket_directories": "", "port": str(port)}
         return {
             "listen_addresses": "",
-            "unix_socket_directories": '"' + str(self._sockets).replace('"', '""') + '"',
+            "unix_socket_directories": '"' + str(self.sockets).replace('"', '""') + '"',
             "unix_socket_permissions": "0700",
             "port": str(PORT),
         }
@@ -423,8 +439,13 @@ def _wal_limit(state: Path) -> dict[str, str]:
 
 def embedded_dsn(state_dir: Path) -> str:
     """Return the DSN of the embedded server in this directory, whether or not it is running."""
+    return _dsn(socket_folder(state_dir))
+
+
+def socket_folder(state_dir: Path) -> Path:
+    """Return the socket directory of that server."""
     state = Path(state_dir).resolve()
-    return _dsn(_socket_folder_path(state, owner_of(state).uid or own_account().uid))
+    return _socket_folder_path(state, owner_of(state).uid or own_account().uid)
 
 
 def _socket_folder_path(state: Path, uid: int) -> Path:

@@ -76,11 +76,15 @@ class Owner(Struct, frozen=True):
 
 
 class ArchiveAccess(Struct):
-    """How a process reaches the archive of its cluster. `has_log`: whether the cluster's log has entries."""
+    """How a process reaches the archive of its cluster. `has_log`: whether the cluster's log has entries.
+
+    `rank` changes when the database is replaced, even if the DSN stays the same.
+    """
 
     dsn: str
     cluster_id: str = ""
     has_log: bool = False
+    rank: tuple[int, str] = (0, "")
 
     def connect(self, name: str, bounds: Bounds) -> BoundedConnection:
         """Open a session in the cluster's own archive.

@@ -1,4 +1,4 @@
-"""Records the database that `cs-cluster storage move` has put in the place of a lost one.
+"""Records the database that has replaced a lost one, after `cs-cluster storage move` or a failover.
 
 Nodes gossip the replacement, and adopt the one with the highest generation. Each host stores it in the
 cluster's directory, where all its processes find it without a restart. A machine that returns with the lost
@@ -24,11 +24,13 @@ if TYPE_CHECKING:
 
 
 FILE: Final = "archive.secret"
+FIRST_GENERATION: Final = 1
+"""That of the embedded database with which a cluster started."""
 
 
 class _Stored(msgspec.Struct, frozen=True):
-    generation: int = 0
-    dsn: str = ""
+    current: ArchiveReplacement = msgspec.field(default_factory=ArchiveReplacement)
+    proposal: ArchiveReplacement = msgspec.field(default_factory=ArchiveReplacement)
     replaces: tuple[str, ...] = ()
 
 
@@ -47,16 +49,28 @@ def _read(config: ClusterConfig) -> _Stored:
 def stored_replacement(config: ClusterConfig) -> ArchiveReplacement:
     """Return the newest replacement. Its `dsn` is "" if there is none, or the configuration supersedes it."""
     stored = _read(config)
-    is_current = config.storage.dsn in (stored.dsn, *stored.replaces)
-    return ArchiveReplacement(stored.generation, stored.dsn if is_current else "")
+    is_current = config.storage.dsn in (stored.current.dsn, *stored.replaces)
+    return stored.current if is_current else ArchiveReplacement(stored.current.generation)
 
 
-def store_replacement(config: ClusterConfig, new: ArchiveReplacement) -> None:
+def stored_proposal(config: ClusterConfig) -> ArchiveReplacement:
+    """Return the latest proposal that this host has accepted; see `gossip.archive_choice`."""
+    return _read(config).proposal
+
+
+def store_replacement(
+    config: ClusterConfig, new: ArchiveReplacement, proposal: ArchiveReplacement | None = None
+) -> None:
     """Make all processes of this host use another database. Raises OSError."""
     old = _read(config)
-    replaces = sorted({*old.replaces, old.dsn, config.storage.dsn} - {""})
-    stored = _Stored(new.generation, new.dsn, tuple(replaces))
+    replaces = sorted({*old.replaces, old.current.dsn or config.storage.dsn, config.storage.dsn})
+    stored = _Stored(new, proposal or old.proposal, tuple(replaces))
     replace_file(replacement_file(config), msgspec.json.encode(stored).decode())
+
+
+def fails_over(config: ClusterConfig) -> bool:
+    """Whether this host shares an embedded PostgreSQL with others, any of which can take it over."""
+    return config.shares_embedded and len(config.host_nodes) == 1 and not external_dsn(config)
 
 
 def external_dsn(config: ClusterConfig) -> str:

@@ -23,6 +23,7 @@ from connserver.config.active_settings import active_config
 from connserver.errors import StorageError
 from connserver.limits import MIN_HISTORY_BYTES
 from connserver.runtime.free_space import MAX_RESERVED_BYTES, device_of, file_sizes, reserved_bytes
+from connserver.storage.replacement import external_dsn
 from connserver.supervisor.growth import Growth
 from connserver.util.files import replace_file
 
@@ -51,10 +52,11 @@ class Trends(msgspec.Struct):
 
 
 class DiskWatch:
-    """`dsn` is set once the database has its tables."""
+    """`dsn` is set once the database has its tables. `is_local`: this machine runs it."""
 
     def __init__(self, config: ClusterConfig, locations: Locations) -> None:
         self.dsn = ""
+        self.is_local = not external_dsn(config)
         self._config = config
         self._locations = locations
         self._nodes = [locations.cluster_dir / node.name for node in config.host_nodes]
@@ -76,9 +78,10 @@ class DiskWatch:
         self._config, known = active_config(self._config), self._database
         storage = self._config.storage
         is_wanted = is_due or storage.history_days or known is None
-        if self.dsn and is_wanted and (is_active or not (storage.dsn and storage.idle_s)):
+        is_responsible = self.is_local or external_dsn(self._config)  # only the holder knows its disk
+        if self.dsn and is_responsible and is_wanted and (is_active or self.is_local or not storage.idle_s):
             try:
-                self._check_database(now, may_trim=is_active or not storage.dsn)
+                self._check_database(now, may_trim=is_active or self.is_local)
             except StorageError as error:  # other alerts report an outage
                 log.info("storage.not_measured", reason=str(error))
         if not is_due and _warning(known) == _warning(self._database):
@@ -127,7 +130,7 @@ class DiskWatch:
         """Return the bytes that the history may have, and those that trimming it may use temporarily."""
         budget = self._config.storage.history_max_bytes or inf
         room = max(MAX_RESERVED_BYTES, budget / 4)  # a guess, for a disk that cannot be seen
-        if not self._config.storage.dsn:
+        if self.is_local:
             folder, backups = self._locations.storage_dir, Locations(self._config).backup_dir
             disk = shutil.disk_usage(folder)
             if disk.total:  # 0 if the file system does not tell
@@ -142,7 +145,7 @@ class DiskWatch:
         with suppress(OSError, ValueError, KeyError):
             own = json.loads((self._nodes[0] / "placement").read_bytes().partition(b"\n")[0])["id"]
             return connection.execute("SELECT id FROM cluster").fetchone() == (own,)
-        return not self._config.storage.dsn
+        return self.is_local
 
     def _trim(self, connection: BoundedConnection, budget: float, room: float) -> bool:
         """Return whether rows were lost."""
@@ -165,7 +168,7 @@ class DiskWatch:
         locations = Locations(self._config)
         folders = [(node / "log", "wal") for node in self._nodes]
         folders += [(locations.log_dir, "logs"), (locations.backup_dir, "backups")]
-        folders += [] if self._config.storage.dsn else [(locations.storage_dir, "database")]
+        folders += [] if external_dsn(self._config) else [(locations.storage_dir, "database")]
         disks = {device_of(locations.cluster_dir): (locations.cluster_dir, Counter[str]())}
         for folder, use in folders:
             with suppress(OSError):  # it does not exist yet, or its own process reports the problem

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
+from connserver.cluster.states import STORAGE as STORAGE
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -25,7 +26,6 @@ FULL_PLACEMENT_NODES: Final = (1, 3)
 """Cluster sizes at which every node hosts every group."""
 
 FORK_SERVER: Final = "forkserver"
-STORAGE: Final = "storage"
 WORKER: Final = "worker"
 METRICS: Final = "metrics"
 CONSOLE: Final = "console"

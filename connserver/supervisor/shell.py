@@ -18,12 +18,12 @@ from connserver import system, telemetry
 from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_feature_level
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
+from connserver.config.ports import database_port
 from connserver.limits import PROCESS_START_S
-from connserver.protocol.records import replace
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.runtime.process import ENTRY_MODULES
 from connserver.runtime.timers import until_next_multiple
-from connserver.storage.replacement import external_dsn, replacement_file
+from connserver.storage.replacement import external_dsn, replacement_file, stored_replacement
 from connserver.supervisor.added_gateways import AddedGateways
 from connserver.supervisor.console_request import ConsoleWatcher
 from connserver.supervisor.control_file import ControlFile
@@ -138,6 +138,7 @@ class Supervisor:
         self._added = AddedGateways(locations.cluster_dir)
         self._console = ConsoleWatcher(locations.cluster_dir)
         self._replacement = ControlFile(replacement_file(config))
+        self._archive = stored_replacement(config)
         self._schema = self._needed_schema()
         self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
@@ -232,11 +233,7 @@ class Supervisor:
         """The table of processes: the supervisor, then the others in the order of starting."""
         first = self._configs.host.host_nodes[0].name
         own = ProcessRecord(first, "supervisor", "supervisor", os.getpid(), "ready", 0, "", self._full_disk)
-        rows = self._tree.records()
-        if not self._configs.host.storage.dsn:
-            # Its endpoint is a DSN, which only the workers need.
-            rows = [replace(row, endpoint="embedded") if row.role == STORAGE else row for row in rows]
-        return [own, *rows]
+        return [own, *self._tree.records()]
 
     def _plan(self) -> tuple[ProcessSpec, ...]:
         specs = plan(self._configs.planned, self._placement, self._added.gateways, self._console.listen)
@@ -281,7 +278,10 @@ class Supervisor:
         schema_before, self._schema = self._schema, self._needed_schema()
         if self._schema > schema_before:
             self.restart((STORAGE,))
-        if self._replacement.has_changed():
+        if self._replacement.has_changed() and self._archive != (
+            new := stored_replacement(self._configs.host)
+        ):
+            self._archive = new
             self.restart(tuple(name for name in (STORAGE, SQL, BACKUP) if name in self._tree))
         if self._configs.reload() and self._reporter is not None:
             self._reporter.outdated = self._configs.outdated
@@ -330,7 +330,9 @@ class Supervisor:
             self._connect()
         old, new = before.storage, config.storage
         # The storage process drops the SQL views when it starts without them.
-        storage_changed = (old.dsn, old.idle_s) != (new.dsn, new.idle_s) or old.sql_views > new.sql_views
+        storage_changed = (
+            _storage_settings(before) != _storage_settings(config) or old.sql_views > new.sql_views
+        )
         names = [STORAGE, SQL] if storage_changed or before.log != config.log else []
         names.append(CONSOLE)
         if (before.https, before.log, before.local.secrets) != (
@@ -411,8 +413,11 @@ class Supervisor:
 
     def _spawn(self, spec: ProcessSpec) -> None:
         config = self._configs.of(spec.node) if spec.role in ENTRY_MODULES else self._configs.host
-        # A worker can start while storage is down, so it gets the last known DSN.
-        dsn = external_dsn(config) or self._tree.last_endpoint(STORAGE)
+        dsn = external_dsn(config)
+        if not dsn and spec.role in (WORKER, SQL):
+            from connserver.storage.embedded import embedded_dsn
+
+            dsn = embedded_dsn(self._locations.storage_dir)
         options = {
             "role": spec.role,
             "node": spec.node,
@@ -457,6 +462,13 @@ class Supervisor:
             row.name for row in self._tree.records() if row.name in relieved and row.state == "failed"
         ]:
             self.restart(tuple(down))
+
+
+def _storage_settings(config: ClusterConfig) -> tuple[object, ...]:
+    """The settings for which the storage process must restart."""
+    node = config.host_nodes[0]
+    address = (node.host, database_port(config, node.name)) if config.shares_embedded else None
+    return config.storage.dsn, config.storage.idle_s, address
 
 
 def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:

@@ -103,8 +103,6 @@ class _Process(Struct):
     state: ProcessState = ProcessState.PENDING
     pid: int = 0
     endpoint: str = ""
-    last_endpoint: str = ""
-    """The last reported endpoint, retained while the process is down."""
     reason: str = ""
     reason_code: str = ""
     last_end: str = ""
@@ -219,10 +217,6 @@ class ProcessTree:
         """Whether this process is in the plan or still stopping. "" (events without a name) is accepted."""
         return not name or name in self._processes
 
-    def last_endpoint(self, name: str) -> str:
-        """The last endpoint that a process has reported; empty if it has never been ready."""
-        return self._processes[name].last_endpoint
-
     def spec(self, name: str) -> ProcessSpec:
         """The entry of a process in the plan."""
         return self._processes[name].spec
@@ -267,7 +261,7 @@ class ProcessTree:
     def _on_ready(self, process: _Process, pid: int, endpoint: str, problem: str) -> None:
         if pid != process.pid or process.state not in (ProcessState.STARTING, ProcessState.READY):
             return  # reported before it was stopped or exited
-        process.endpoint = process.last_endpoint = endpoint
+        process.endpoint = endpoint
         process.was_ready = process.settled = True
         process.reason, process.reason_code = problem, ""
         self._set_state(process, ProcessState.READY)

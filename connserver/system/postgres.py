@@ -21,6 +21,7 @@ __all__ = [
     "FAST_SHUTDOWN",
     "IMMEDIATE_SHUTDOWN",
     "KILL",
+    "RELOAD",
     "RESUME",
     "Process",
     "as_argument",
@@ -39,6 +40,7 @@ CAN_BE_ORPHANED: Final = not WINDOWS
 CONDA_PROGRAMS: Final = "Library/bin" if WINDOWS else "bin"
 """Where conda packages install programs. On Windows their DLLs are there too, so no PATH is needed."""
 FAST_SHUTDOWN: Final = signal.SIGINT
+RELOAD: Final = 1  # SIGHUP, which Python lacks on Windows
 
 if sys.platform == "win32":
     from connserver.system.windows import postgres as windows

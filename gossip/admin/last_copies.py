@@ -6,7 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from connserver.cluster.admin_api.status import GroupStatus
-from connserver.cluster.last_copy import REPAIR_ARCHIVE, depends_on_archive, describe_risk, reaches_log
+from connserver.cluster.last_copy import (
+    AWAIT_FAILOVER,
+    REPAIR_ARCHIVE,
+    depends_on_archive,
+    describe_risk,
+    reaches_log,
+)
 from connserver.cluster.messages import RouteEntry
 from connserver.cluster.states import LIVING, ArchiveStateName
 from gossip.admin.replica_commands import Archive
@@ -69,6 +75,7 @@ def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Ite
         )
     primaries = [cluster.worker(group.primary, group.id) for group in groups]
     is_refilling = all(row and row.is_refilling and row.storage not in UNUSABLE for row in primaries)
-    remedy = "Wait until the workers have refilled the database" if is_refilling else REPAIR_ARCHIVE
+    repair = AWAIT_FAILOVER if cluster.archive.node and len(cluster.voters) > 1 else REPAIR_ARCHIVE
+    remedy = "Wait until the workers have refilled the database" if is_refilling else repair
     text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup FILE`."
     yield Alert("archive-incomplete", "storage", text)

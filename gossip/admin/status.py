@@ -257,7 +257,13 @@ def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStat
         worker = cluster.worker(entry.node, entry.group) if entry.node else None
         if worker:
             lag += max(0, worker.commit - worker.archived)
-    return StorageStatus(state=state, lag_ops=lag, error=error)
+    return StorageStatus(
+        state=state,
+        lag_ops=lag,
+        error=error,
+        node=cluster.archive.node,
+        is_current=cluster.is_archive_current,
+    )
 
 
 def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[StorageStateName, str]]:

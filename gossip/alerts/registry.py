@@ -26,6 +26,7 @@ SEVERITIES: Final[dict[AlertName, SeverityName]] = {
 
 AFTER_S: Final[dict[AlertName, float]] = {
     "archive-incomplete": 3.0,
+    "archive-failover": 20.0,
     "node-stopped": 600.0,
     "memory-low": 30.0,
     "clock-off": 10.0,

@@ -5,13 +5,14 @@ Invariant: what a node reported in an earlier incarnation, or before it died, is
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
+    ArchiveReplacement,
     CheckResults,
     NodeRecord,
     NotifierReport,
@@ -19,7 +20,7 @@ from connserver.cluster.messages import (
     SettingsUse,
     WorkerRecord,
 )
-from connserver.cluster.states import LIVING, NodeStateName
+from connserver.cluster.states import LIVING, STORAGE, NodeStateName
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.placement.moves import Move, next_move
@@ -95,6 +96,37 @@ class ClusterState:
     def checks(self) -> dict[str, CheckResults]:
         """The test results of the nodes in `alive` that publish them."""
         return {name: record.checks for name, record in self.alive.items() if record.checks is not None}
+
+    @cached_property
+    def voters(self) -> list[str]:
+        """The nodes that have replicas. Unlike the node list, this excludes those that have yet to join."""
+        return sorted({name for nodes in self.placement.groups for name in nodes}) if self.placement else []
+
+    def is_majority(self, nodes: Collection[str]) -> bool:
+        """Whether these nodes include most of the voters."""
+        return 2 * sum(name in nodes for name in self.voters) > len(self.voters)
+
+    @property
+    def archive(self) -> ArchiveReplacement:
+        """The newest database that this node knows; see `gossip.archive_choice`."""
+        own = self.records.get(self.node)
+        return own.archive if own and own.archive else ArchiveReplacement()
+
+    @cached_property
+    def archive_proposals(self) -> dict[str, ArchiveReplacement]:
+        """The latest proposal that each live node has accepted."""
+        return {name: row.archive_proposal for name, row in self.alive.items() if row.archive_proposal}
+
+    @property
+    def is_archive_current(self) -> bool:
+        """Whether it is certain that no failover has replaced `archive`."""
+        is_pending = any(each.rank > self.archive.rank for each in self.archive_proposals.values())
+        return not self.archive.node or (self.is_majority(self.alive) and not is_pending)
+
+    def reaches(self, node: str, archive: ArchiveReplacement) -> bool:
+        """Whether a live node's storage process gets answers from this embedded database."""
+        row = self.process(node, STORAGE) if node in self.alive else None
+        return row is not None and row.state == "ready" and row.endpoint == archive.description
 
     @property
     def has_starved_worker(self) -> bool:

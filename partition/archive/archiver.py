@@ -73,8 +73,8 @@ class Archiver:
         cluster_history_days: Callable[[], int] = lambda: 0,
     ) -> None:
         self._access = access
-        self._dsn = access.dsn
-        """The DSN of the latest connection."""
+        self._database = access.dsn, access.rank
+        """The database of the latest connection."""
         self._group = group
         self._on_outcome = on_outcome
         self._machine = ArchiveMachine(
@@ -135,7 +135,7 @@ class Archiver:
             self._changed.notify()
 
     def wake(self) -> None:
-        """Connect now, even if idle, because the DSN has changed."""
+        """Connect now, even if idle, because the database was replaced."""
         with self._changed:
             if self._machine.active:
                 self.promote(self._machine.view)
@@ -230,7 +230,7 @@ class Archiver:
 
     def _perform(self, action: Action) -> None:
         try:
-            if isinstance(action, Write | Check) and self._dsn != self._access.dsn:
+            if isinstance(action, Write | Check) and self._database != (self._access.dsn, self._access.rank):
                 raise StorageError("the archive is moving to another database")
             match action:
                 case Open():
@@ -256,7 +256,7 @@ class Archiver:
 
     def _open(self) -> None:
         self._disconnect()
-        self._dsn = self._access.dsn
+        self._database = self._access.dsn, self._access.rank
         bounds = replace(sql.WRITE_BOUNDS, idle_ms=round(1000 * (self._interval_s + LOST_S)))
         connection = self._access.connect(f"archive of group {self._group}", bounds)
         with self._changed:

@@ -116,9 +116,11 @@ READ_ROUNDS: Final = (
     "WHERE group_id = %s"
 )
 BEGIN_ROUNDS: Final = (
-    "UPDATE cluster SET round = 2, round_at = now(), complete = 1, complete_at = now() WHERE round = 0"
+    "UPDATE cluster SET round = 2, round_at = now(), complete = %(complete)s::int, "
+    "complete_at = CASE WHEN %(complete)s THEN now() END WHERE round = 0"
 )
-"""Starts rounds at a cluster's first split. What its only group has written is a consistent snapshot."""
+"""Starts rounds at a cluster's first split. What its only group has written is a consistent snapshot,
+unless that group is refilling a replaced database after the split."""
 
 WRITE_BOUNDS: Final = Bounds()
 WHOLE_BOUNDS: Final = Bounds(
@@ -192,7 +194,7 @@ def write(
             _write_rows(connection, request, first, last)
             if request.causes is not None:
                 history.write(connection, group, request, previous_op, previous_at)
-            _insert_new_groups(connection, group, last, request.images)
+            _insert_new_groups(connection, group, last, request)
     except _Rollback as rollback:
         return WentBack(rollback.archived_op)
     if request.whole:
@@ -200,11 +202,12 @@ def write(
     return Written(current_round)
 
 
-def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Iterable[Image]) -> None:
+def _insert_new_groups(connection: BoundedConnection, group: int, last: int, request: Write) -> None:
     """If the group was split, reassign its last partitions, with their rows, to the new groups."""
+    images = request.images
     if {image.kind for image in images}.isdisjoint((GROUPS, NEXT)):
         return
-    connection.execute(BEGIN_ROUNDS)
+    connection.execute(BEGIN_ROUNDS, {"complete": not (request.whole and request.round)})
     groups_image = next((image for image in images if image.kind == GROUPS), None)
     if groups_image is None:
         return

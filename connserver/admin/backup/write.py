@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
-from connserver.admin.host.database import database_of_stopped, is_running
+from connserver.admin.host.database import database_of_stopped, is_running, require_current
 from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.output_files import has_content, write_errors
 from connserver.admin.polling import attempts, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.last_copy import REPAIR_ARCHIVE
+from connserver.cluster.last_copy import AWAIT_FAILOVER, REPAIR_ARCHIVE
 from connserver.errors import ClusterError, StorageError
-from connserver.storage.replacement import external_dsn
+from connserver.storage.replacement import external_dsn, fails_over, stored_replacement
 from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
 
@@ -33,6 +33,7 @@ STATUS_DELAY_S: Final = 1.0
 """The time within which every node learns the current commit position of all groups."""
 ARCHIVE_TIMEOUT_S: Final = 15.0
 """Limits each of the two waits for earlier changes to reach PostgreSQL."""
+IS_REFILLING: Final = "SELECT complete = 0 AND (SELECT max(exact) FROM partition_groups) > 0 FROM cluster"
 
 
 class WrittenBackup(AdminRecord):
@@ -81,6 +82,9 @@ def write_backup(
     if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
     is_online, as_of = is_running(config), ""
+    is_shared = fails_over(active_config(config))
+    require_current(admin)
+    archive = stored_replacement(config)
 
     def show_size(written: int) -> None:
         progress.show(f"writing {path.name}: {megabytes(written)}")
@@ -94,18 +98,32 @@ def write_backup(
             with connect(dsn, "backup", Bounds()) as connection:
                 major = major_version(connection)
         except StorageError as error:
-            raise StorageError(f"{str(error).rstrip('?.')}. {REPAIR_ARCHIVE}; then try again") from None
+            remedy = AWAIT_FAILOVER if is_shared else REPAIR_ARCHIVE
+            raise StorageError(f"{str(error).rstrip('?.')}. {remedy}; then try again") from None
         programs = programs_for_server(major, locations.storage_dir, progress.show)
         if is_online:
             as_of = wait_until_archived(admin, dsn)
+        elif is_shared:
+            progress.say("This machine is stopped, so the others may have later changes.")
+            as_of = _last_write(dsn)
         else:
             refuse_incomplete(config, locations, dsn)
+        _refuse_refill(dsn)
         dump_database(programs, dsn, stream, show_size, history=history)
+        if stored_replacement(config) != archive:
+            raise ClusterError(
+                "the archive has just moved to another database, so nothing was written; try again"
+            )
         attached = append_attachments(stream, active_config(config), progress, web_files=web_files)
         # Another program may have written the file during the dump.
         size = replaced_bytes(path, locations.storage_dir, progress.show)
     return WrittenBackup(
-        name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size, web_files=attached
+        name,
+        str(path),
+        complete=not (is_online or is_shared),
+        as_of=as_of,
+        replaced_bytes=size,
+        web_files=attached,
     )
 
 
@@ -179,6 +197,30 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
             if is_later:
                 break
         return moment or ""
+
+
+def _last_write(dsn: str) -> str:
+    """Return the time of the archive's latest change, in UTC."""
+    from connserver.storage.connection import Bounds, connect, storage_errors
+    from connserver.storage.ownership import read_owner
+
+    with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
+        if moment := read_owner(connection, dsn, "").last_write:
+            return moment.removesuffix(" UTC")
+    raise ClusterError("this machine's database has no game data; make the backup on a running machine")
+
+
+def _refuse_refill(dsn: str) -> None:
+    """Raise ClusterError until a refilled database has a consistent snapshot of all groups."""
+    from connserver.storage.connection import Bounds, connect, storage_errors
+    from connserver.storage.tables import own_tables
+
+    with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
+        if "newer" in own_tables(connection) and connection.execute(IS_REFILLING).fetchone() == (True,):
+            raise ClusterError(
+                "the workers have not finished refilling the database, so nothing was written; keep the "
+                "cluster running, and try again in a minute"
+            )
 
 
 def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> None:

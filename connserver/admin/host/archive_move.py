@@ -27,17 +27,19 @@ from connserver.admin.output_files import save, write_errors
 from connserver.admin.polling import attempts
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.recovery import GroupArchive, InspectReplica, Pending
+from connserver.cluster.admin_api.topology import ReplaceArchive
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.states import LIVING
 from connserver.config import ClusterConfig
+from connserver.config.active_settings import active_config
 from connserver.config.editing import with_values
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError, StorageError
 from connserver.storage.connection import Bounds, connect, describe_dsn
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.relocation import relocate
-from connserver.storage.replacement import external_dsn
+from connserver.storage.replacement import external_dsn, fails_over
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.supervisor.task_file import running_task
 from connserver.util.files import replace_file
@@ -60,7 +62,7 @@ def has_moved_to(admin: Admin, dsn: str) -> bool:
 def is_embedded(admin: Admin) -> bool:
     """Whether any node of this host still uses the embedded PostgreSQL."""
     running = read_settings(admin.locations.cluster_dir).values()
-    return not all(config.storage.dsn or config.storage.dsn_file for config in running)
+    return not all(external_dsn(config) or config.storage.dsn_file for config in running)
 
 
 def is_down(admin: Admin) -> bool:
@@ -72,7 +74,8 @@ def is_down(admin: Admin) -> bool:
 
 def is_lost(admin: Admin) -> bool:
     """Whether no node can use the database, so that the workers must refill the new one."""
-    return is_down(admin) and (is_embedded(admin) or not _is_reached(admin))
+    is_local = is_embedded(admin) and not fails_over(active_config(admin.config))
+    return is_down(admin) and (is_local or not _is_reached(admin))
 
 
 def _is_reached(admin: Admin) -> bool:
@@ -184,6 +187,14 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
         relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
         task.show("")
         task.say("The copy is complete.")
+    if fails_over(active_config(admin.config)):  # the other machines do not have the file
+        holder = read_snapshot(admin).status.storage.node
+        admin.call(ReplaceArchive(dsn=dsn))
+        wait_until_refilled(admin, dsn, task)
+        task.say(
+            f"The archive has moved. On {holder}, delete {storage_dir}, which has the old copy of all data."
+        )
+        return
     _write_setting(admin.config.file, dsn_file)
     task.say(f"{admin.config.file.name} now reads the DSN from {dsn_file}.")
     task.step(2, "restarting the nodes with the new database")

@@ -7,12 +7,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError, StorageError
-from connserver.storage.replacement import external_dsn
+from connserver.storage.replacement import external_dsn, fails_over, stored_replacement
 from connserver.util.accounts import acting_as, name_of
 from connserver.util.files import Owner
 
 if TYPE_CHECKING:
+    from connserver.admin.client import Admin
     from connserver.config import ClusterConfig, Locations
     from connserver.storage.account import Account
 
@@ -30,6 +32,7 @@ def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator
     from connserver.storage.embedded import EmbeddedPostgres
     from connserver.storage.lock import StateLock
 
+    _require_holder(config)
     folder, owner, dsn, stack = locations.cluster_dir, locations.owner, external_dsn(config), ExitStack()
     try:
         with acting_as(owner):
@@ -52,15 +55,45 @@ def existing_database(config: ClusterConfig) -> Iterator[str]:
     from connserver.storage.embedded import embedded_dsn
 
     folder = config.local.state_dir / config.cluster.name
-    if config.storage.dsn:
-        yield external_dsn(config)
+    if dsn := external_dsn(config):
+        yield dsn
     elif is_running(config):
         yield embedded_dsn(Locations(config).storage_dir)
     elif any(folder.glob("storage/pg*")):
         with database_of_stopped(config, Locations(config)) as dsn:
             yield dsn
     else:
+        _require_holder(config)
         raise ClusterError(f"there is no database in {folder}")
+
+
+def _require_holder(config: ClusterConfig) -> None:
+    """Refuse to open this machine's embedded database if another has replaced it."""
+    from connserver.config import Locations
+    from connserver.storage.generations import stored_generation
+
+    archive = stored_replacement(config)
+    if not archive.node or not fails_over(active_config(config)):
+        return
+    is_older = 0 < stored_generation(Locations(config).storage_dir) < archive.generation
+    if archive.node != config.host_nodes[0].name or is_older:
+        raise ClusterError(
+            f"this machine is stopped, and does not have the current archive ({archive.description}); start "
+            "it, or run the command on a machine that is running"
+        )
+
+
+def require_current(admin: Admin) -> None:
+    """Refuse to read the archive through a running machine that may have missed a failover."""
+    from connserver.cluster.admin_api.status import GetStatus
+
+    is_shared = fails_over(active_config(admin.config)) and is_running(admin.config)
+    if is_shared and not admin.call(GetStatus()).storage.is_current:
+        raise ClusterError(
+            "this machine does not reach a majority of the nodes, or the archive is moving, so its database "
+            "may be outdated; try again, or use another machine. If the others are lost for good, run "
+            "`cs-cluster down` here first"
+        )
 
 
 def require_database(dsn: str, purpose: str, owner: Owner) -> None:

@@ -219,11 +219,16 @@ def remember_file(config: ClusterConfig, folder: Path) -> None:
 
 
 def replaced_database(config: ClusterConfig) -> Finding:
-    """Note that the configuration still names a database that `storage move` has replaced."""
+    """Note a replaced database that the configuration still names, or that this machine has set aside."""
     from connserver.storage.connection import describe_dsn
+    from connserver.storage.generations import set_aside_databases
 
     if (dsn := external_dsn(config)) == config.storage.dsn:
-        return Finding()
+        folders = set_aside_databases(config.local.state_dir / config.cluster.name / "storage")
+        note = (
+            "a replaced database still has its history and personal data; when you no longer need it, delete"
+        )
+        return Finding(note=f"{note} {', '.join(map(str, folders))}" if folders else "")
     remedy = f"write its DSN into {config.storage.dsn_file}"
     if config.storage.dsn_file is None:
         remedy = f"change `dsn` in {config.file.name} when all machines are next stopped"

@@ -93,7 +93,7 @@ def why_not_recovered(before: Status, now: Status, node: str) -> str:
     new_alerts = (
         alert.text
         for alert in now.alerts
-        if alert.name not in (*WAITING_ALERTS, *FORECAST_ALERTS)
+        if alert.name not in (*WAITING_ALERTS, *FORECAST_ALERTS, "history-left-behind")
         and (alert.name, alert.about) not in old_alerts
     )
     replays = (

@@ -119,12 +119,12 @@ def _question(
 
     files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))
     places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
-    if config.storage.dsn:
+    if external_dsn(config):
         places.append(f"PostgreSQL ({describe_dsn(external_dsn(config))})")
-    cluster_id = _cluster_id(config, folder) if config.storage.dsn else ""
+    cluster_id = _cluster_id(config, folder) if external_dsn(config) else ""
     try:
         with counting(config, show) as connection:
-            if config.storage.dsn and not is_owned_by(connection, cluster_id):
+            if external_dsn(config) and not is_owned_by(connection, cluster_id):
                 amount = f"{places.pop()} does not have this game data, and is not changed."
             else:
                 contents = count_contents(connection)
@@ -173,7 +173,7 @@ def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) ->
     with ExitStack() as stack:
         with acting_as(owner):
             lock = stack.enter_context(StateLock(folder))
-        if config.storage.dsn:
+        if external_dsn(config):
             cluster_id = _cluster_id(config, folder)
             if cluster_id:  # before the folder, which holds the id that a retry would need
                 drop_archive(external_dsn(config), cluster_id)

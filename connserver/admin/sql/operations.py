@@ -13,7 +13,7 @@ from msgspec import Meta
 from psycopg.sql import SQL, Identifier
 
 from connserver.admin.client import Admin
-from connserver.admin.host.database import existing_database
+from connserver.admin.host.database import existing_database, require_current
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.sql.csv_format import csv_line
@@ -130,6 +130,7 @@ def export_csv(
 @contextmanager
 def _session(admin: Admin, timeout_s: int) -> Iterator[tuple[BoundedConnection, ViewSchemas]]:
     """Begin a transaction in a database that has the views. It is never committed."""
+    require_current(admin)
     if not _query_slots.acquire(blocking=False):
         raise ClusterError(f"{MAX_QUERIES} queries are already running; try again when one has finished")
     timeout_ms = 1_000 * timeout_s

@@ -84,7 +84,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
                 "change history stays behind, so earlier changes can no longer be undone."
             )
         else:
-            echo(f"This copies the archive to {target}, and then restarts the nodes.")
+            echo(f"This copies the archive to {target}, and then switches the nodes to it.")
         confirm("Players stay logged in. Move it now?", yes=yes)
         if refills and not yes and not is_lost(cluster):
             raise ClusterError("the current database works again, so nothing was moved")

@@ -185,6 +185,10 @@ class StorageStatus(StorageSummary):
     """Storage in the full status."""
 
     error: str
+    node: str = fallback("")
+    """The node that runs the embedded PostgreSQL for several machines, or ""."""
+    is_current: bool = fallback(True)
+    """False if a failover may have replaced that database without this node's knowledge."""
 
 
 class Alert(AdminRecord):

@@ -227,13 +227,30 @@ class SettingsUse(Row):
 
 
 class ArchiveReplacement(Row):
-    """The database that replaces a lost one; see `connserver.storage.replacement`. `dsn` is a secret."""
+    """The database that has the archive; see `connserver.storage.replacement`.
+
+    It is either external, with a secret `dsn`, or the embedded one of `node`. That node took over at the Unix
+    time `since`. `source` is the rank of the database that it copies, or None if the workers refill it.
+    """
 
     generation: Number = 0
     dsn: Text = ""
+    node: Text = ""
+    since: Number = 0
+    source: tuple[Number, Text] | None = None
+
+    @property
+    def rank(self) -> tuple[int, str]:
+        """Identifies an embedded database. The greater one wins on all nodes."""
+        return self.generation, self.node
+
+    @property
+    def description(self) -> str:
+        """The endpoint of the storage processes that reach an embedded database."""
+        return f"embedded on {self.node}, generation {self.generation}"
 
     def __repr__(self) -> str:
-        return f"ArchiveReplacement({self.generation})"
+        return f"ArchiveReplacement({self.generation}, node={self.node!r})"
 
 
 class Notice(Row):
@@ -291,6 +308,7 @@ class NodeRecord(Row):
     * `archive`: the newest replacement of the database that it knows.
     * `notifier`: the latest report of its host's notifier.
     * `checks`: None in release 0.6.0.
+    * `archive_proposal`: the latest one that it has accepted (`gossip.archive_choice`).
     """
 
     node: str
@@ -316,6 +334,7 @@ class NodeRecord(Row):
     archive: ArchiveReplacement | None = None
     notifier: NotifierReport | None = None
     checks: CheckResults | None = None
+    archive_proposal: ArchiveReplacement | None = None
 
 
 class GetRecords(Row, tag=61):

@@ -199,6 +199,8 @@ class SimulatedArchiver:
         )
         self._version = 0
         self._check_at = 0.0
+        self._archive = self._world.archive
+        """The database of the latest connection."""
 
     def start(self) -> None:
         """Do nothing: the archiver is idle until `promote`."""
@@ -218,6 +220,10 @@ class SimulatedArchiver:
     def promote(self, view: int) -> None:
         self._machine.promote(view, self._process.clock())
         self._look()
+
+    def wake(self) -> None:
+        if self._machine.active:
+            self.promote(self._machine.view)
 
     def demote(self) -> None:
         self._machine.demote()
@@ -275,12 +281,14 @@ class SimulatedArchiver:
         if wakes_at is not None:
             self._look(max(1e-4, wakes_at - now))
         elif machine.phase is Phase.OPEN:
-            if now >= self._check_at and not self._world.archive.down:
+            if self._world.archive_of(self._process.node) is not self._archive:
+                machine.failed("the connection is lost", now)
+            elif now >= self._check_at and not self._archive.down:
                 self._in_round()
             self._look(CHECK_S)
 
     def _in_round(self) -> None:
-        archive = self._world.archive
+        archive = self._archive
         self._check_at = self._process.clock() + CHECK_S
         lacks = ""
         if self._group == rounds.GROUP:
@@ -289,12 +297,16 @@ class SimulatedArchiver:
         self._machine.current_round(archive.round, self._check_at, lacks)
 
     def _perform(self, action: Open | Write) -> None:
-        archive, machine, now = self._world.archive, self._machine, self._process.clock()
+        archive, machine, now = (
+            self._world.archive_of(self._process.node),
+            self._machine,
+            self._process.clock(),
+        )
         lost = self._world.random.random() < 0.02
-        if archive.down:
+        if archive is None or archive.down or (isinstance(action, Write) and archive is not self._archive):
             machine.failed("PostgreSQL is down", now)
         elif isinstance(action, Open):
-            row = archive.rows[self._group]
+            self._archive, row = archive, archive.rows[self._group]
             machine.opened(GroupRow(row.era, row.view, row.archived_op), now)
             machine.current_round(archive.round, now)
         else:
@@ -338,8 +350,9 @@ def open_snapshot(access: ArchiveAccess, group: int) -> Iterator[Snapshot]:
     """Return a snapshot of the group. Raise StorageError while PostgreSQL is down."""
     assert Process.current is not None
     world: Any = Process.current.world
-    if world.archive.down:
+    archive = world.archive_of(Process.current.node)
+    if archive is None or archive.down:
         raise StorageError("PostgreSQL is down")
-    if group not in world.archive.rows:
+    if group not in archive.rows:
         raise StorageError(f"the archive has no partition group {group}")
-    yield Snapshot(world.archive.rows[group], world.archive.newest(group).values())
+    yield Snapshot(archive.rows[group], archive.newest(group).values())

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.cluster.admin_api.recovery import Pending
 from connserver.cluster.codec import decode, encode
-from connserver.cluster.messages import Attach, ProcessRecord
+from connserver.cluster.messages import Attach, ProcessRecord, ProcessTable
+from connserver.protocol.records import replace
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import SendResult
@@ -25,6 +26,7 @@ from gossip.effects import (
     Publish,
     SendLocal,
     SendPeer,
+    StoreArchive,
     StoreIncarnation,
 )
 from gossip.membership.membership import MembershipTiming
@@ -72,6 +74,7 @@ class Gossip:
             placement_damaged=False,
             wall_ms=lambda: int(self.process.wall() * 1000),
             clock=self.process.clock,
+            archive=node.archive,
         )
         logs = Logs(world, node)
         archive = SimpleNamespace(state=lambda group: Pending())
@@ -120,6 +123,10 @@ class Gossip:
         """Handle a change of this node's replicas or workers."""
         self._later(lambda now: self.machine.groups_changed(change, now))
 
+    def supervisor_reports(self, table: ProcessTable) -> None:
+        """Handle the process table of this node's host."""
+        self._later(lambda now: self.machine.receive_local(b"supervisor:1", table, now))
+
     def refuses_connections(self, peer: str) -> None:
         """Report that another node's host refuses connections."""
         self.machine.refuses_connections(peer)
@@ -154,6 +161,8 @@ class Gossip:
                     self._send_local(identity, message)
                 case StoreIncarnation(incarnation):
                     node.incarnation = incarnation
+                case StoreArchive(current, proposal):
+                    node.archive = replace(node.archive, current=current, proposal=proposal)
                 case LogNote(event="group.moved"):
                     self._world.coverage["primaries_moved"] += 1
         self.machine.check_invariants()

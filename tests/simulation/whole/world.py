@@ -20,6 +20,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Committed, Role
 from connserver.protocol.ids import GroupId
 from connserver.transport.chunks import MARK, Reassembler
+from gossip.archive_choice import StartupArchive
 from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Status, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_state import ReplicaTiming
@@ -63,6 +64,7 @@ class WholeNode(Node):
     gateway: GatewaySeat | None = None
     seats: dict[int, Seat] = field(default_factory=dict)
     clock_error_s: float = 0.0
+    archive: StartupArchive = field(default_factory=StartupArchive)
     incarnation: int = 0
     """The last incarnation that the gossip process has stored."""
 
@@ -120,6 +122,10 @@ class WholeWorld(World):
         node = WholeNode(name, self.random.uniform(*RATES), self.random.uniform(0, 1000))
         node.gateway = GatewaySeat(self, node)
         return node
+
+    def archive_of(self, node: WholeNode) -> Archive | None:
+        """Return the database to which a machine connects, or None if it cannot."""
+        return self.archive
 
     def pid(self) -> int:
         """Return a new process id."""

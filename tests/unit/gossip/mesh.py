@@ -29,6 +29,7 @@ from connserver.cluster.messages import (
     WorkerReport,
 )
 from connserver.config import settings_of
+from connserver.protocol.records import replace
 from gossip.consensus import protocol, replica_state
 from gossip.consensus.records import Boot, replay
 from gossip.consensus.wire import Decoder, Encoder
@@ -429,8 +430,8 @@ class Mesh:
                 case Reconnect(peer, settings):
                     host.reconnects.append(peer)
                     host.connected_with[peer] = settings
-                case StoreArchive(replacement):
-                    host.disk.archive = replacement
+                case StoreArchive(current, proposal):
+                    host.disk.archive = replace(host.disk.archive, current=current, proposal=proposal)
                 case StoreLevel(level):
                     assert level > host.disk.level
                     host.disk.level = level

@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from connserver.cluster.activity_page import Source, WorkerCrash
-from connserver.cluster.messages import ArchiveReplacement, ProcessRecord, Routes
+from connserver.cluster.messages import ProcessRecord, Routes
 from connserver.config.active_settings import NodeSettings
+from gossip.archive_choice import StartupArchive
 from gossip.consensus.records import Record
 from gossip.consensus.replica import ReplicaStatus
 from gossip.consensus.wire import Decoder, Encoder
@@ -32,7 +33,7 @@ class Disk:
     placement: Placement | None = None
     damaged: bool = False
     settings: NodeSettings = field(default_factory=NodeSettings)
-    archive: ArchiveReplacement = field(default_factory=ArchiveReplacement)
+    archive: StartupArchive = field(default_factory=StartupArchive)
     crashes: list[WorkerCrash] = field(default_factory=list)
     """Crashes of workers that were noted."""
     records: list[Record] = field(default_factory=list)

@@ -180,6 +180,7 @@ class OperationsMesh(Mesh):
             self.crash(name, for_s=STOP_S)
             return
         rows = [ProcessRecord(name, "gossip", f"g-{name}", 1, "ready", 0, "", "")]
+        rows += self._storage_rows(host)
         placed = [*(entry.replicas + entry.moving_to for entry in routes.entries), *routes.prepared]
         for group, nodes in enumerate(placed):
             worker = next((each for each in host.workers.values() if each.group == group), None)
@@ -188,6 +189,9 @@ class OperationsMesh(Mesh):
             elif name in nodes:
                 rows.append(self._run_worker(host, worker or self._new_worker(name, group)))
         self.local(name, SUPERVISOR, ProcessTable(name, rows, {}, task=self.tasks.get(name)))
+
+    def _storage_rows(self, host: Host) -> list[ProcessRecord]:
+        return []
 
     def _new_worker(self, name: str, group: int) -> ModelWorker:
         self._last_pid += 1

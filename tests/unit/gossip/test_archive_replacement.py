@@ -6,7 +6,7 @@ from tests.unit.gossip.mesh import serving
 
 
 def databases(mesh):
-    return [host.disk.archive.dsn for host in mesh.hosts.values()]
+    return [host.disk.archive.current.dsn for host in mesh.hosts.values()]
 
 
 def test_a_node_that_was_down_follows_and_an_old_replacement_does_not_return():

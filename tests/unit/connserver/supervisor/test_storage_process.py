@@ -14,8 +14,8 @@ import pytest
 from connserver.config import StorageConfig
 from connserver.errors import StorageError
 from connserver.storage.embedded import Stage
-from connserver.supervisor import storage_process
-from connserver.supervisor.storage_process import Stopped, StorageProcess
+from connserver.supervisor import storage_loop
+from connserver.supervisor.storage_loop import Stopped, StorageProcess
 
 
 class Lifeline:
@@ -86,9 +86,7 @@ def test_a_server_that_may_suspend_is_not_polled() -> None:
 def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     watch, reports = Watch([True] * 5), list[str]()
     monkeypatch.setattr(watch._lifeline, "waiting", reports.append)
-    monkeypatch.setattr(
-        storage_process, "disk_full_problem", lambda folder: "full" if len(reports) == 1 else ""
-    )
+    monkeypatch.setattr(storage_loop, "disk_full_problem", lambda folder: "full" if len(reports) == 1 else "")
     server: Any = Server("initdb failed: No space left on device", "exited, and could not say why")
     assert asyncio.run(watch._start(server)) == "host=/data"
     assert len(reports) == 2

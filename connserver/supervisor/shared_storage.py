@@ -1,0 +1,155 @@
+"""The storage process of a machine that shares the embedded PostgreSQL with others.
+
+The holder of the archive (`gossip.archive_choice`) runs the server, and every machine monitors it. The
+supervisor restarts this process when the holder changes. In a planned move, the former holder keeps serving
+its database until the new one has copied it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import suppress
+from typing import Final
+
+from connserver import system, telemetry
+from connserver.cluster.feature_levels import KNOWN
+from connserver.config.active_settings import active_config
+from connserver.config.ports import database_port
+from connserver.errors import ConfigError, DatabaseUnreachable, StorageError
+from connserver.runtime.process import ProcessOptions
+from connserver.storage import network
+from connserver.storage.embedded import DATA_FOLDER, EmbeddedPostgres
+from connserver.storage.generations import begin_generation, set_aside, stored_generation
+from connserver.storage.lock import StateLock
+from connserver.storage.replacement import stored_replacement
+from connserver.supervisor.storage_loop import RETRY_S, STOP_TIMEOUT_S, StorageProcess, check_database
+from connserver.util.files import make_directory
+from connserver.util.resolver import RESOLVER
+
+INCOMING: Final = "incoming"
+"""The state directory of a copy in progress, which no other process can find."""
+COPY_ATTEMPTS: Final = 10
+"""About half a minute, in which the former holder restarts its server."""
+REFRESH_INTERVAL_S: Final = 2.0
+
+log = telemetry.get_logger(__name__)
+
+
+class SharedStorageProcess(StorageProcess):
+    """Runs the embedded server only while this machine has the archive."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> None:
+        super().__init__(loop, options)
+        self._archive = stored_replacement(options.config)
+        self._disks.is_local = self._archive.node in ("", options.node)
+
+    async def _use_server(self, server: EmbeddedPostgres) -> None:
+        archive, node = self._archive, self._options.node
+        if not archive.node and server.has_data:  # the cluster has just grown, or was restored here
+            await super()._use_server(server)
+        server.prepare()
+        while (address := self._address(archive.node)) is None:
+            reason = "the nodes have yet to agree on the machine that runs the embedded PostgreSQL"
+            self._lifeline.waiting(reason, DatabaseUnreachable.code)
+            await self._pause(REFRESH_INTERVAL_S)
+        credentials = self._credentials(server, archive.rank)
+        credentials.redirect(*address)
+        stored = stored_generation(server.state), node
+        if stored == archive.source:
+            await self._offer_for_copy(server, stored)
+        if server.has_data and (archive.node != node or stored < archive.rank):
+            folder = set_aside(server.state, self._options.config.cluster.name)
+            log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
+        if archive.node == node:
+            await self._hold(server, credentials)
+        await asyncio.gather(
+            self._refresh(server, credentials),
+            self._watch(server.dsn, archive.description),
+            *([self._wait_for_exit(server)] if archive.node == node else []),
+        )
+
+    async def _hold(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
+        """Start the server of the current generation. Without a copy, the workers fill its database."""
+        self._let_workers_start()
+        if stored_generation(server.state) != self._archive.generation:
+            begin_generation(server.state, self._archive.generation)
+        if not server.has_data and self._archive.source is not None:
+            await self._copy(server, self._archive.source)
+        self._listen(server, credentials)
+        await self._start(server)
+
+    async def _offer_for_copy(self, server: EmbeddedPostgres, rank: tuple[int, str]) -> None:
+        """Serve the former generation until the current one answers."""
+        self._let_workers_start()
+        self._listen(server, self._credentials(server, rank))
+        while True:
+            with suppress(StorageError):
+                await self._run_in_thread(lambda: check_database(server.dsn))
+                break
+            if not server.alive:
+                await self._launch(server)
+            await self._pause(REFRESH_INTERVAL_S)
+        server.stop(STOP_TIMEOUT_S)
+
+    async def _copy(self, server: EmbeddedPostgres, source: tuple[int, str]) -> None:
+        """Give the server a copy of the former generation with its history, if that is still possible."""
+        from psycopg.conninfo import make_conninfo
+
+        from connserver.storage.relocation import relocate
+
+        if (address := self._address(source[1])) is None:
+            return
+        dsn = make_conninfo(server.dsn, **self._credentials(server, source).client_options(*address))
+        level = self._level() or KNOWN
+        make_directory(folder := server.state / INCOMING, 0o711)
+        with StateLock(folder) as lock:
+            copy = EmbeddedPostgres(folder, lock=lock, programs_in=server.state)
+            for attempt in range(1, COPY_ATTEMPTS + 1):
+                try:
+                    await self._launch(copy)
+                    await self._run_in_thread(lambda: relocate(dsn, copy.dsn, level, self._report_waiting))
+                except StorageError as error:
+                    log.warning("storage.not_copied", reason=str(error))
+                    await self._pause(RETRY_S.delay(attempt))
+                    continue
+                finally:
+                    copy.stop(STOP_TIMEOUT_S)
+                system.replace(folder / DATA_FOLDER, server.state / DATA_FOLDER)
+                system.sync_directory(server.state)
+                break
+        shutil.rmtree(folder, ignore_errors=True)
+
+    async def _refresh(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
+        """Follow a rotation of the cluster secret, and a new address of the holder."""
+        while True:
+            await self._pause(REFRESH_INTERVAL_S)
+            with suppress(ConfigError, StorageError):  # other processes report an unusable secret or disk
+                if credentials.refresh():
+                    server.reload()
+                is_current = stored_replacement(self._options.config) == self._archive
+                if is_current and (address := self._address(self._archive.node)):
+                    credentials.redirect(*address)
+
+    def _let_workers_start(self) -> None:
+        """A database that cannot start must not keep this machine's workers from loading from the others."""
+        reason = f"the embedded PostgreSQL of {self._archive.node} is starting"
+        self._lifeline.waiting(reason, DatabaseUnreachable.code)
+
+    def _listen(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
+        config, node = self._options.config, self._options.node
+        host = RESOLVER.own_address(config.node(node).host)
+        server.settings |= credentials.server_settings(host, database_port(config, node))
+
+    def _address(self, name: str) -> tuple[str, int] | None:
+        """Where a node's server listens, or None if the node is unknown."""
+        own = self._options.config
+        for config in (own,) if name == self._options.node else (active_config(own), own):
+            if any(node.name == name for node in config.nodes):
+                return config.node(name).host, database_port(config, name)
+        return None
+
+    def _credentials(self, server: EmbeddedPostgres, rank: tuple[int, str]) -> network.Credentials:
+        config = self._options.config
+        assert config.cluster_secret_file is not None
+        return network.Credentials(server.sockets, config.cluster_secret_file, config.cluster.name, rank)

@@ -1,0 +1,199 @@
+"""Decides which database has the archive; see `connserver.storage.replacement`. No I/O.
+
+An operator replaces an external database. With the embedded PostgreSQL on several machines, the nodes agree
+on a *holder*, through their records:
+
+1. When the holder has been silent for a minute, or is leaving, the next node proposes itself, with a higher
+   generation.
+2. Each node stores and publishes the highest proposal that it sees, once the workers could refill a database.
+3. When a majority has done so, the proposed node announces the replacement, which all nodes adopt.
+
+Invariants: a proposal is never withdrawn, only completed or superseded. Every majority has a node that has
+accepted the latest replacement, so none keeps using an older database, even if the announcement was lost. No
+database is given up while a group needs it to load.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from datetime import UTC, datetime
+from math import inf
+from typing import Final
+
+from msgspec import Struct, field
+
+from connserver.cluster.messages import ArchiveReplacement, RouteEntry
+from connserver.cluster.states import LIVING, STORAGE
+from connserver.errors import DatabaseUnreachable
+from connserver.protocol.records import replace
+from connserver.storage.replacement import FIRST_GENERATION
+from gossip.admin.status import group_status
+from gossip.alerts.registry import Alert
+from gossip.membership.cluster_state import ClusterState
+from gossip.routing.table import READY
+
+SILENCE_S = 60.0
+STOPPED_S = 300.0
+"""The wait for a holder that has shut down gracefully, so that a slow reboot does not cost the history."""
+NOTICE_S: Final = 3_600
+"""How long an alert reports the loss of the history."""
+
+
+class StartupArchive(Struct, frozen=True):
+    """What a host has stored. `fails_over`: it shares an embedded PostgreSQL with other machines."""
+
+    current: ArchiveReplacement = field(default_factory=ArchiveReplacement)
+    proposal: ArchiveReplacement = field(default_factory=ArchiveReplacement)
+    fails_over: bool = False
+    has_history: bool = False
+
+
+class ArchiveChoice:
+    """The caller must store `current` and `proposal` before it publishes them."""
+
+    def __init__(self, started: StartupArchive, wall_ms: Callable[[], int]) -> None:
+        self.current, self.proposal = started.current, started.proposal
+        self._started = started
+        self._wall_ms = wall_ms
+        self._silent_since = inf
+        self._progress: set[str] = set()
+        """What the holder's storage process has reported while starting. New progress is not silence."""
+
+    def replace_with(self, dsn: str, cluster: ClusterState) -> None:
+        """The generation is at least the Unix time, so it also exceeds one that only a dead node knows."""
+        self.adopt(ArchiveReplacement(max(self._wall_ms() // 1000, self._last_generation(cluster)) + 1, dsn))
+
+    def adopt(self, new: ArchiveReplacement | None) -> None:
+        """Switch to a replacement, unless this node knows a later one."""
+        if new is None or not (new.dsn or new.node):
+            return
+        # The DSNs decide between two commands that chose the same generation.
+        if (new.rank, new.dsn) > (self.current.rank, self.current.dsn or new.dsn):
+            self.current, self._silent_since, self._progress = new, inf, set()
+
+    def update(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
+        """Propose, accept or announce another holder."""
+        if not self._fails_over or not cluster.is_majority(cluster.alive):
+            self._silent_since = inf  # it may be this node that is cut off
+            return
+        self._watch_holder(cluster, now)
+        proposal = max([self.proposal, *cluster.archive_proposals.values()], key=lambda each: each.rank)
+        if generation := self._generation_to_propose(cluster, proposal, now):
+            proposal = ArchiveReplacement(generation, node=cluster.node)
+        if proposal.rank <= self.current.rank:
+            return
+        if proposal.generation > FIRST_GENERATION and self._obstacle(cluster, routes):
+            return
+        self.proposal = proposal
+        accepted = [name for name, each in cluster.archive_proposals.items() if each == proposal]
+        if proposal.node == cluster.node and cluster.is_majority(accepted):
+            source = self.current.rank if cluster.reaches(cluster.node, self.current) else None
+            self.adopt(replace(proposal, since=self._wall_ms() // 1000, source=source))
+
+    def alerts(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:
+        """Report a pending or recent failover, on the first live node."""
+        current = self.current
+        if not self._fails_over or not current.node or next(iter(cluster.alive), "") != cluster.node:
+            return
+        if self._silent_since < inf:
+            text = f"Another machine takes over {self._patience_s(cluster):g} seconds after the failure"
+            if obstacle := self._obstacle(cluster, routes):
+                text = f"No other machine can take over while {obstacle}"
+            loss = " The change history stays behind." if self._started.has_history else ""
+            text = f"The embedded PostgreSQL of {current.node} is not working. {text}.{loss}"
+            yield Alert("archive-failover", "storage", text)
+        is_refilled = current.generation > FIRST_GENERATION and current.source is None
+        if (
+            is_refilled
+            and self._started.has_history
+            and abs(self._wall_ms() / 1000 - current.since) < NOTICE_S
+        ):
+            text = (
+                f"The archive has failed over to {current.node}, with all game data but without the change "
+                f"history. Changes before {datetime.fromtimestamp(current.since, UTC):%Y-%m-%d %H:%M} UTC "
+                "can no longer be undone. If the former machine returns, it sets its database aside."
+            )
+            yield Alert("history-left-behind", "storage", text)
+
+    @property
+    def _fails_over(self) -> bool:
+        return self._started.fails_over and not self.current.dsn
+
+    def _last_generation(self, cluster: ClusterState) -> int:
+        known = [each for row in cluster.records.values() for each in (row.archive, row.archive_proposal)]
+        return max(each.generation for each in (self.current, self.proposal, *known) if each)
+
+    def _watch_holder(self, cluster: ClusterState, now: float) -> None:
+        holder = self.current.node
+        storage = cluster.process(holder, STORAGE) if holder in cluster.alive else None
+        is_starting = storage is not None and storage.state == "starting" and not storage.reason_code
+        if self._is_working(cluster):
+            self._silent_since, self._progress = inf, set()
+        elif storage and is_starting and storage.reason not in self._progress:
+            self._progress.add(storage.reason)
+            self._silent_since = inf
+        else:
+            self._silent_since = min(self._silent_since, now)
+
+    def _is_working(self, cluster: ClusterState) -> bool:
+        """Whether any node can use the database. A firewall that blocks the others would do so anywhere."""
+        if _has_alert(cluster, self.current.node, "disk-low"):  # on a full disk, only writes fail
+            workers = (row for record in cluster.alive.values() for row in record.workers)
+            if any(row.state == "serving" and "SQLSTATE 53100" in row.storage_error for row in workers):
+                return False
+        return any(cluster.reaches(name, self.current) for name in cluster.alive)
+
+    def _patience_s(self, cluster: ClusterState) -> float:
+        holder = self.current.node
+        if holder in cluster.leaving and cluster.states.get(holder) == "dead":
+            return 0.0
+        may_return = cluster.states.get(holder) == "stopped" and holder not in cluster.leaving
+        is_urgent = any(row.full for record in cluster.alive.values() for row in record.positions)
+        return STOPPED_S if may_return and self._started.has_history and not is_urgent else SILENCE_S
+
+    def _generation_to_propose(self, cluster: ClusterState, latest: ArchiveReplacement, now: float) -> int:
+        """The generation with which this node should propose itself, or 0."""
+        last = self._last_generation(cluster)
+        if not last and _is_first_holder(cluster):
+            return FIRST_GENERATION
+        if latest.rank > self.current.rank:
+            is_needed = cluster.states.get(latest.node) not in LIVING and latest.generation > FIRST_GENERATION
+        else:
+            is_needed = self.current.node in cluster.leaving and cluster.reaches(cluster.node, self.current)
+        if latest.rank <= self.current.rank or latest.generation == FIRST_GENERATION:
+            is_needed |= now - self._silent_since >= self._patience_s(cluster)
+        is_chosen = is_needed and _successor(cluster, self.current.node) == cluster.node
+        return max(last, FIRST_GENERATION) + 1 if is_chosen else 0
+
+    def _obstacle(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
+        """Why the current database must not be given up, or ""."""
+        for route in routes:
+            if route.state != READY:
+                return f"group {route.group} is not served"
+            group = group_status(cluster, route)
+            if group.is_trimmed and not group.checkpoints and not self._is_working(cluster):
+                return f"group {route.group} has no checkpoint, which needs free disk space"
+        return ""
+
+
+def _is_first_holder(cluster: ClusterState) -> bool:
+    """A cluster that has grown, or was restored, keeps its database. A new one has it on the first node."""
+    rows = {name: cluster.process(name, STORAGE) for name in cluster.alive}
+    if all(
+        (row := rows.get(name)) and row.reason_code == DatabaseUnreachable.code for name in cluster.voters
+    ):
+        return cluster.voters[0] == cluster.node
+    return next((name for name, row in rows.items() if row and row.state == "ready"), "") == cluster.node
+
+
+def _successor(cluster: ClusterState, holder: str) -> str:
+    """The next suitable node after the holder, so that repeated failures try every machine."""
+    names = cluster.voters
+    if holder in names:
+        names = names[names.index(holder) + 1 :] + names[: names.index(holder)]
+    able = [name for name in names if name in cluster.alive and name not in cluster.leaving]
+    return min(able, key=lambda name: _has_alert(cluster, name, "disk-low"), default="")
+
+
+def _has_alert(cluster: ClusterState, node: str, name: str) -> bool:
+    return node in cluster.alive and any(alert.name == name for alert in cluster.alive[node].alerts)

@@ -1,0 +1,93 @@
+"""Three machines share the embedded PostgreSQL, which moves when its machine dies or leaves."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from tests.failures.database import Database
+from tests.integration.test_lost_database import alerts, play, succeed
+from tests.support.cluster import PATIENT, new_cluster, wait_for
+from tests.support.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+OPEN = "[auth]\nallow_anonymous = true\n"
+
+
+@pytest.fixture
+def machines():
+    """Each has a loopback address and a state directory. A group from a split has no complete log."""
+    with ExitStack() as stack:
+        all_ = [stack.enter_context(new_cluster(nodes=1, database=False)) for _ in range(3)]
+        text = f'[cluster]\nname = "test"\npartition_groups = 1\n[storage]\nhistory_days = 1\n{PATIENT}{OPEN}'
+        text += f'[[plugins]]\npath = "{Path(__file__).with_name("counter")}"\n'
+        port = free_ports(1)[0]
+        for number, machine in enumerate(all_, 1):
+            text += f'[[nodes]]\nname = "n{number}"\nhost = "127.{port % 250}.9.{number}"\n'
+            text += f'gateways = ["127.0.0.1:{machine.ports[0]}"]\n'
+        succeed(all_[0], "keygen")
+        for number, machine in enumerate(all_, 1):
+            machine.file.write_text(text)
+            machine.environment["CS_NODE"] = f"n{number}"
+            (machine.folder / "local.toml").write_text(f'node = "n{number}"\n')
+            if number > 1:
+                shutil.copy(all_[0].folder / "cluster.secret", machine.folder)
+        for machine in all_[1:]:
+            machine.start()
+        assert play(all_[0].up()) == {1}
+        wait_for("all processes", all_[0].in_full)
+        succeed(all_[0], "group", "split", "0", "--yes")
+        assert play(all_[1]) == {2}
+        yield all_
+
+
+def history_rows(machine, *options):
+    """Make a backup as soon as that is possible, and count its history."""
+    file = str(machine.folder / "game.backup")
+    wait_for("a backup", lambda: not machine.cli(*options, "backup", "--history", file).returncode, 20)
+    return machine.ask("backup", "--verify", file)["history_rows"]
+
+
+def test_the_archive_survives_its_machine_and_a_returning_database_is_set_aside(machines):
+    n1, n2, n3 = machines
+    assert (rows := history_rows(n3))
+    n1.kill()
+    assert play(n2) == {3}
+    assert "another machine takes over" in n3.cli("backup", str(n3.folder / "early.backup")).stderr
+    wait_for("the failover", lambda: "history-left-behind" in alerts(n3), 40)
+    assert n3.status()["storage"]["node"] == "n2" and not history_rows(n3)
+    with new_cluster(nodes=1, groups=1, plugins=[], more=OPEN) as restored:
+        assert play(restored.up("--from", str(n3.folder / "game.backup"))) == {4}
+
+    n2.kill(), n3.kill()
+    assert "does not have the current archive" in n3.cli("backup", str(n3.folder / "b.backup")).stderr
+    assert not n1.ask("backup", str(n1.folder / "stale.backup"))["complete"]
+    n1.start()
+    wait_for(
+        "a refusal",
+        lambda: "storage" in n1.named() and "may be outdated" in n1.cli("backup", str(n1.folder)).stderr,
+    )
+    assert play(n2.up()) == {4}
+    (aside,) = wait_for("the old database", lambda: [*n1.folder.glob("state/test/storage/replaced-*")])
+    assert str(aside) in "".join(n1.ask("check")["notes"])
+    assert history_rows(n1, "--state-dir", str(aside)) == rows
+
+
+def test_planned_moves_keep_the_history(machines):
+    n1, n2, n3 = machines
+    rows = history_rows(n2)
+    succeed(n2, "node", "remove", "n1", "n3", "--yes")
+    assert n2.status()["storage"]["node"] == "n2" and history_rows(n2) == rows and play(n2) == {3}
+
+
+def test_all_machines_follow_a_move_to_an_external_database(machines):
+    n1, n2, n3 = machines
+    rows = history_rows(n2)
+    with closing(Database(n2.folder / "external")) as database:
+        succeed(n2, "storage", "move", database.dsn, "--yes")
+        n1.kill()
+        assert play(n3) == {3} and history_rows(n3) > rows
