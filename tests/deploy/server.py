@@ -17,6 +17,8 @@ from typing import Any
 
 import pytest
 
+from connserver.admin.deploy.plan import Plan
+from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.storage.programs import environment_folder
 from tests.deploy.dockerfile import ROOT
 
@@ -25,6 +27,18 @@ AS_ACCOUNT = ["setpriv", f"--reuid={ACCOUNT.pw_uid}", f"--regid={ACCOUNT.pw_gid}
 WITH_SYSTEMD = (
     'mount --bind "$0" /etc/systemd && mount -t tmpfs run /run && mkdir -p /run/systemd/system && exec "$@"'
 )
+PRIVATE = ["unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
+BOOT = """
+ip link set lo up
+mkdir "$0/etc" "$0/work" "$0/opt"
+mount -t overlay etc -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" /etc
+for folder in /run /var/lib /var/log /usr/local/bin; do mount -t tmpfs -o mode=755 private $folder; done
+mkdir -p /run/systemd/system /etc/systemd/system
+mount --bind "$0/opt" /opt
+echo ready
+while :; do sleep 3600 & wait; done
+"""
+"""The first process of a server for `deploy`, in PRIVATE namespaces. Its files are in the directory $0."""
 
 
 def install(folder: Path) -> Path:
@@ -40,6 +54,26 @@ def install(folder: Path) -> Path:
         if not subprocess.run(probe, capture_output=True, check=False).returncode:
             return python
     pytest.skip(f"needs a {name} and a source directory that every account can read")
+
+
+def complete_environment(python: Path, plan: Plan) -> None:
+    """Make an installation look as if `deploy` had built it."""
+    python.with_name("cs-cluster").write_text(
+        '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
+    )
+    python.with_name("cs-cluster").chmod(0o755)
+    for marker in (COMPLETE, ".complete-{}.{}".format(*plan.server.python)):
+        (python.parents[1] / marker).touch()
+
+
+def write_stand_ins(folder: Path, ssh: str) -> None:
+    """Create a directory with the programs that `deploy` calls. `ssh` is a line of shell."""
+    systemctl = shlex.join([sys.executable, "-P", str(Path(__file__).with_name("systemctl.py"))])
+    programs = {"ssh": ssh, "systemctl": f'exec {systemctl} "$@"', "dpkg-query": "printf installed"}
+    folder.mkdir()
+    for name, line in programs.items():
+        (folder / name).write_text(f"#!/bin/sh\n{line}\n")
+        (folder / name).chmod(0o755)
 
 
 class Server:

@@ -19,11 +19,10 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.deploy.plan import plan_deployment
-from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
-from tests.deploy.server import install
+from tests.deploy.server import BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
 from tests.support.network import possible
@@ -32,15 +31,6 @@ from tests.support.shared import public_directory
 pytestmark = pytest.mark.integration
 
 HOME = "/opt/connserver-vale"
-BOOT = """
-ip link set lo up
-mount -t overlay etc -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" /etc
-for folder in /run /var/lib /var/log /usr/local/bin; do mount -t tmpfs -o mode=755 private $folder; done
-mkdir -p /run/systemd/system /etc/systemd/system
-mount --bind "$0/opt" /opt
-echo ready
-while :; do sleep 3600 & wait; done
-"""
 SETTINGS = f"""\
 [cluster]
 name = "vale"
@@ -77,17 +67,10 @@ class Machine:
 
     def __init__(self, folder: Path, pid: int) -> None:
         self.folder, self.game, self.home = folder, folder / "my game", folder / HOME[1:]
-        systemctl = [sys.executable, "-P", str(Path(__file__).with_name("systemctl.py"))]
         self.enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "env", "-i", "HOME=/"]
         self.enter += [f"PATH={folder}/bin:/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8"]
-        (folder / "bin").mkdir()
-        for name, line in {
-            "ssh": f'for last; do :; done; exec setsid -w {shlex.join(self.enter)} sh -c "$last"',
-            "systemctl": f'exec {shlex.join(systemctl)} "$@"',
-            "dpkg-query": "printf installed",
-        }.items():
-            (folder / "bin" / name).write_text(f"#!/bin/sh\n{line}\n")
-            (folder / "bin" / name).chmod(0o755)
+        ssh = f'for last; do :; done; exec setsid -w {shlex.join(self.enter)} sh -c "$last"'
+        write_stand_ins(folder / "bin", ssh)
         self.write("cluster.toml", SETTINGS)
         self.write("keys/login.secret", "first " * 8)
         self.write(
@@ -109,13 +92,7 @@ class Machine:
         config = load_for_other_host(self.game / "cluster.toml")
         plan = plan_deployment(config, Server("root@server"), None, force=True, show=ignore)
         if plan.connserver:
-            python = install(self.home / "environments" / plan.environment)
-            python.with_name("cs-cluster").write_text(
-                '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
-            )
-            python.with_name("cs-cluster").chmod(0o755)
-            for marker in (COMPLETE, ".complete-{}.{}".format(*plan.server.python)):
-                (python.parents[1] / marker).touch()
+            complete_environment(install(self.home / "environments" / plan.environment), plan)
         command = [sys.executable, "-P", "-m", "connserver.cli", "deploy", "root@server", "--yes", *words]
         return subprocess.Popen(
             ["unshare", "--net", *command],
@@ -158,10 +135,8 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
     if not possible():
         pytest.skip("needs root and network namespaces")
     with public_directory() as folder:
-        for name in ("etc", "work", "opt"):
-            (folder / name).mkdir()
-        private = ["unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        with subprocess.Popen([*private, "sh", "-ec", BOOT, folder], stdout=subprocess.PIPE) as server:
+        command = [*PRIVATE, "--net", "sh", "-ec", BOOT, folder]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
             try:
                 assert server.stdout.readline() == b"ready\n"
                 pid = int(Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text())

@@ -17,6 +17,7 @@ from connserver.admin.deploy.survey import Survey, survey
 from connserver.admin.host.production_settings import cores_advice
 from connserver.config import ClusterConfig, NodeConfig, node_ports, ranges
 from connserver.config.differences import listed
+from connserver.config.schema import StorageConfig
 from connserver.errors import ClusterError
 from connserver.util.resolver import RESOLVER
 
@@ -115,18 +116,22 @@ def _look_up_domain(first: Plan, servers: Sequence[Server], surveys: Mapping[str
 def _check_network(
     first: Plan, servers: Sequence[Server], surveys: Mapping[str, Survey], roles: Roles
 ) -> Network:
-    inviter = first.server.cluster.node or first.config.nodes[0]
-    cluster = replace(first.config.cluster, partition_groups=first.groups)
-    needed = {inviter.gossip_port - 1}
-    for node in (inviter, NodeConfig(name="new")):
-        nodes = (replace(node, host="machine"),)
-        needed.update(node_ports(replace(first.config, cluster=cluster, nodes=nodes), node.name))
+    needed = _needed_ports(first)
     for name, found in surveys.items():
         if not found.cluster.is_networked and (taken := sorted(needed & found.ports)):
             raise ClusterError(f"{name} already uses port {ranges(taken)}; stop the program that uses it")
     candidates, ports = candidate_hosts(surveys, roles), sorted(needed)
     answers = {server.destination: probe(server, candidates, ports) for server in servers}
     return choose_network(candidates, ports, answers)
+
+
+def _needed_ports(first: Plan) -> set[int]:
+    """The ports of the inviting node, of its invitations, and of a new node."""
+    inviter, new = first.server.cluster.node or first.config.nodes[0], NodeConfig(name="", host="new")
+    storage = StorageConfig(dsn="the server's") if first.server.has_dsn else first.config.storage
+    cluster = replace(first.config.cluster, partition_groups=first.groups)
+    grown = replace(first.config, cluster=cluster, storage=storage, nodes=(inviter, new))
+    return {inviter.gossip_port - 1, *node_ports(grown, inviter.name), *node_ports(grown, new.name)}
 
 
 def describe_deployment(deployment: Deployment) -> Iterator[str]:

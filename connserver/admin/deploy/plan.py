@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver import __version__
+from connserver.admin.backup.origin import describe_backup
 from connserver.admin.deploy.cluster_settings import settings_digest
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, digest_of
@@ -226,7 +227,7 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     yield from _describe_secrets(plan)
     yield "Run `check --production`."
     if plan.backup is not None:
-        yield f"Restore the game data in {plan.backup}."
+        yield f"Restore the game data in {plan.backup}. {describe_backup(plan.backup)}".rstrip()
     if is_first:
         data = ", with the game data that is already there" if plan.server.has_data else ""
         data = data or ("" if plan.backup else ", as a new game without data")

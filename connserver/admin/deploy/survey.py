@@ -64,7 +64,8 @@ class Survey:
     * `others`: the names of the other clusters that have a service.
     * `ports`: the TCP ports on which any program listens.
     * `identity`: equal only in surveys of the same machine.
-    * `settings`: the text of its cluster.toml. `domain` is the one in its local.toml, if any.
+    * `settings`: the text of its cluster.toml, which names an external database if `has_dsn`.
+    * `domain`: the one in its local.toml, if any.
     """
 
     system: str
@@ -80,6 +81,7 @@ class Survey:
     addresses: list[str]
     cores: int
     settings: str
+    has_dsn: bool
     domain: str | None
     cluster: ClusterView
 
@@ -101,10 +103,11 @@ def survey(server: Server, cluster: str) -> Survey:
             files[match[2]] = match[1]
         else:
             key, _, fields[key] = entry.partition("=")
-    settings, domain = "", None
+    settings, storage, domain = "", {}, None
     with suppress(ValueError):  # the server's own check reports a damaged file
         settings = decode_text(b64decode(fields["settings"]))
         domain = tomllib.loads(fields["local"]).get("domain")
+        storage = tomllib.loads(settings).get("storage", {})
     result = Survey(
         system=fields["system"],
         python=tuple(map(int, re.findall(r"\d+", fields["python"])[:2])),
@@ -119,6 +122,7 @@ def survey(server: Server, cluster: str) -> Survey:
         addresses=fields["addresses"].split(),
         cores=int(fields["cores"] or 1),
         settings=settings,
+        has_dsn="dsn" in storage or "dsn_file" in storage,
         domain=domain if isinstance(domain, str) else None,
         cluster=_cluster_view(fields),
     )

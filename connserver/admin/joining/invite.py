@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
 from connserver.admin.client import Admin
 from connserver.admin.host import archive_move
@@ -65,11 +66,12 @@ def invite_machines(
     tokens = [invitations.create(Invitation(expires_at, replaces)) for _ in range(count)]
     start_server(admin.config, own.name, endpoint)
     splits = sum(each.kind == "split" for each in nodes.status.operations)
+    grown = replace(nodes.active, nodes=(*nodes.active.nodes, replace(own, name="", host="new")))
     return Invited(
         commands=[f"cs-cluster node join {endpoint} {token.encode()}" for token in tokens],
         expires_at=expires_at,
         endpoint=str(endpoint),
-        node_ports=ranges(node_ports(nodes.active, own.name, len(nodes.status.groups) + splits)),
+        node_ports=ranges(node_ports(grown, own.name, len(nodes.status.groups) + splits)),
     )
 
 

@@ -13,9 +13,9 @@ import msgspec
 from connserver.admin.client import Admin
 from connserver.admin.deploy.cluster_settings import with_cluster_settings
 from connserver.admin.deploy.layout import SETTINGS, JoinOrder
-from connserver.admin.deploy.server.steps import start_service
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.steps import start_service
 from connserver.admin.host.service import ACCOUNT
 from connserver.admin.joining.join import join_cluster
 from connserver.admin.joining.token import Token

@@ -105,6 +105,7 @@ def survivors() -> list[Machine]:
         ),
         ([Machine(4), Machine(1), *survivors()], {}, "n1 (10.0.0.1) on root@m1. Add root@m4"),
         ([member(1, status=""), *survivors(), Machine(4)], {}, "Add root@m4"),
+        ([member(1, "1"), Machine(2, blocked="/9398")], {}, "Add root@m2"),
         ([member(1), member(2)], {}, "Keep n3 (10.0.0.3)"),
         (survivors(), {}, "n1 (10.0.0.1) is down"),
         ([member(1), member(2), member(3)], {"settings": SETTINGS + EDIT}, "Use the cluster's nodes"),
@@ -141,6 +142,7 @@ def test_the_plan_says_what_becomes_of_each_machine(plan, servers, options, sent
         (survivors(), {"settings": SETTINGS + EDIT}, "needs every machine, including n1"),
         ([member(1), member(2, settings=GROWN + EDIT)], {}, "root@m2: .* was edited on the server"),
         ([Machine(1), Machine(2, blocked="/9402")], {}, "root@m2 cannot reach root@m1 at 10.0.0.1 on 9402"),
+        ([Machine(1), Machine(2, blocked="/9398")], {}, "on 9398"),
         ([*survivors(), Machine(4, blocked="10.0.0.")], {}, "root@m4 cannot reach root@m2 at 10.0.0.2"),
     ],
 )

@@ -1,0 +1,188 @@
+"""`cs-cluster deploy` to several machines, which are sets of namespaces with the stand-ins of `server.py`."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import mkdtemp
+
+import pytest
+
+from connserver.admin.deploy.plan import plan_deployment
+from connserver.admin.deploy.ssh import Server
+from connserver.admin.operations import ignore
+from connserver.config.load import load_for_other_host
+from tests.deploy.server import BOOT, PRIVATE, complete_environment, install, write_stand_ins
+from tests.support.certificates import issue
+from tests.support.cluster import PATIENT, wait_for
+from tests.support.network import machines, possible
+from tests.support.shared import public_directory
+
+ADDRESSES = {name: f"10.77.0.{number}" for number, name in enumerate(("laptop", "s1", "s2", "s3", "s4"), 10)}
+SETTINGS = f"""\
+[cluster]
+name = "vale"
+[[plugins]]
+path = "plugin"
+{PATIENT}
+[rooms]
+open = false
+[auth]
+provider = "hmac"
+secret_file = "login.secret"
+[https]
+domain = "game.test"
+[gateway]
+files = "web"
+tls_certificate_file = "cert"
+tls_key_file = "key"
+"""
+PLUGIN = """\
+from connserver import Plugin
+
+plugin = Plugin("vale", "1")
+
+
+@plugin.http("GET", "/version")
+def version(ctx, request):
+    return "{}"
+"""
+FETCH = (
+    "import ssl, sys, urllib.request as web; tls = ssl._create_unverified_context(); "
+    "print(*(web.urlopen(url, context=tls).read().decode().split()[0].strip('\"') for url in sys.argv[1:]))"
+)
+
+
+class Fleet:
+    """A laptop with a game, and the servers that its `ssh` reaches. The domain names those that are up."""
+
+    def __init__(self, folder: Path, inside: dict[str, list[str]], stack: ExitStack) -> None:
+        self.folder, self.game, self.inside, self.stack = folder, folder / "game", inside, stack
+        self.pids: dict[str, int] = {}
+        ssh = "for last; do case $last in root@*) host=${last#root@};; esac; done; exec setsid -w sh "
+        write_stand_ins(folder / "bin", f'{ssh}{folder}/$host sh -c "$last"')
+        for name in ("plugin", "web"):
+            (self.game / name).mkdir(parents=True)
+        (self.game / "cluster.toml").write_text(SETTINGS)
+        (self.game / "login.secret").write_text("secret" * 8)
+        manifest = 'name = "vale"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n'
+        (self.game / "plugin/plugin.toml").write_text(manifest)
+        issue(self.game, "game.test")
+        self.edit("one")
+
+    def edit(self, version: str) -> None:
+        (self.game / "plugin/main.py").write_text(PLUGIN.format(version))
+        (self.game / "web/index.html").write_text(version)
+
+    def boot(self, name: str) -> None:
+        disk = Path(mkdtemp(dir=self.folder))
+        disk.chmod(0o755)
+        command = [*self.inside[name], *PRIVATE, "sh", "-ec", BOOT, disk]
+        init = self.stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+        self.stack.callback(init.kill)
+        assert init.stdout.readline() == b"ready\n"
+        self.pids[name] = pid = int(Path(f"/proc/{init.pid}/task/{init.pid}/children").read_text())
+        path = f"{self.folder}/bin:/usr/local/bin:/usr/sbin:/usr/bin"
+        enter = f'exec nsenter -t {pid} -m -n -p -i env -i HOME=/ LANG=C.UTF-8 PATH={path} "$@"'
+        (self.folder / name).write_text(enter)
+        config = load_for_other_host(self.game / "cluster.toml")
+        plan = plan_deployment(config, Server(f"root@{name}"), None, force=True, show=ignore)
+        complete_environment(install(disk / plan.home[1:] / "environments" / plan.environment), plan)
+
+    def destroy(self, name: str) -> None:
+        os.kill(self.pids.pop(name), signal.SIGKILL)
+        for other in self.servers:
+            wait_for("the loss", lambda other=other: "dead" in self.nodes(other).values(), 60)
+
+    @property
+    def servers(self) -> list[str]:
+        return [*self.pids]
+
+    def run(self, name: str, line: str, status: int = 0) -> str:
+        command = ["sh", self.folder / name, "sh", "-c", line]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stdout
+
+    def nodes(self, name: str) -> dict[str, str]:
+        status = json.loads(self.run(name, "cs-cluster status --json || true"))
+        return {node["name"]: node["state"] for node in status["nodes"]}
+
+    def deploy(self, names: str, status: int = 0, interrupt_at: str | None = None) -> str:
+        (hosts := self.folder / "hosts").write_text(
+            "".join(f"{ADDRESSES[n]} game.test\n" for n in self.servers)
+        )
+        command = [*self.inside["laptop"], "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts]
+        command += [sys.executable, "-P", "-m", "connserver.cli", "deploy", "--yes"]
+        command += [f"root@{name}" for name in names.split()]
+        output, pipes = "", {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        with subprocess.Popen(command, cwd=self.game, text=True, **pipes) as process:
+            for line in process.stdout:
+                print(line, end="")
+                output += line
+                if interrupt_at and interrupt_at in line:
+                    process.send_signal(signal.SIGINT)
+        assert process.returncode == status and "cs1_" not in output
+        return output
+
+    @property
+    def versions(self) -> set[str]:
+        """The versions of the plugin and the page that each machine serves, and of its page on disk."""
+        urls = [f"https://{ADDRESSES[name]}/{path}" for name in self.servers for path in ("", "version")]
+        served = self.run(self.servers[0], shlex.join([sys.executable, "-c", FETCH, *urls])).split()
+        return {*served, *(self.run(name, "cat /opt/*/game/web/index.html") for name in self.servers)}
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
+    if not possible():
+        pytest.skip("needs root and network namespaces")
+    with public_directory() as folder, machines(**ADDRESSES) as inside, ExitStack() as stack:
+        monkeypatch.setenv("PATH", f"{folder}/bin:{os.environ['PATH']}")
+        yield Fleet(folder, inside, stack)
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(1_800)
+def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fleet) -> None:
+    for name in ("s1", "s2", "s3"):
+        fleet.boot(name)
+    fleet.deploy("s1")
+    fleet.run("s1", "echo sesame-sesame | cs-cluster secret set PAY")
+    assert "already answers" in fleet.deploy("s2", status=1)
+    (fleet.game / "cluster.secret").unlink()
+    (fleet.game / "login.secret").write_text("another" * 8)
+
+    fleet.run("s3", f"ip route add blackhole {ADDRESSES['s2']}")
+    assert "root@s2 cannot reach root@s3" in fleet.deploy("s2 s1 s3", status=1)
+    fleet.run("s3", f"ip route del blackhole {ADDRESSES['s2']}")
+    assert "repeat this command" in fleet.deploy("s2 s1 s3", status=130, interrupt_at="Received the settings")
+    fleet.deploy("s2 s1 s3")
+    assert fleet.nodes("s3") == dict.fromkeys(("n1", "n2", "n3"), "alive") and fleet.versions == {"one"}
+    assert fleet.run("s3", "cat /opt/*/game/login.secret").startswith("secret")
+    assert "127.0.0.1:9000" in fleet.run("s3", "ss -ltn")
+
+    fleet.destroy("s1")
+    fleet.edit("urgent")
+    assert "n1 (10.77.0.11) is down" in fleet.deploy("s2 s3")
+    assert fleet.versions == {"urgent"} and "n1" in fleet.nodes("s2")
+
+    fleet.boot("s4")
+    fleet.edit("two")
+    (fleet.game / "cluster.toml").write_text(f"{SETTINGS}keepalive_ms = 20000\n")
+    assert "REPLACE the dead node n1" in fleet.deploy("s4 s2 s3")
+    assert "keepalive_ms = 20000" in fleet.run("s4", "cs-cluster config show")
+
+    fleet.destroy("s2")
+    fleet.boot("s2")
+    assert "Rebuild the dead node n2" in fleet.deploy("s4 s2 s3")
+    assert fleet.nodes("s2") == dict.fromkeys(("n2", "n3", "n4"), "alive") and fleet.versions == {"two"}
+    (secret,) = json.loads(fleet.run("s2", "cs-cluster secret list --json"))["secrets"]
+    assert (secret["name"], secret["problem"]) == ("PAY", "")
