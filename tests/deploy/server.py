@@ -19,7 +19,8 @@ import pytest
 
 from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.server.preparation import COMPLETE
-from connserver.storage.programs import environment_folder
+from connserver.storage.account import current_account
+from connserver.storage.programs import environment_folder, find_programs
 from tests.deploy.dockerfile import ROOT
 
 ACCOUNT = pwd.getpwnam("nobody")
@@ -58,6 +59,7 @@ def install(folder: Path) -> Path:
 
 def complete_environment(python: Path, plan: Plan) -> None:
     """Make an installation look as if `deploy` had built it."""
+    find_programs(current_account(), python.parent)  # the server has no network to download PostgreSQL
     python.with_name("cs-cluster").write_text(
         '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
     )

@@ -39,7 +39,7 @@ class Domain:
             if missing := [each for each, own in self.machines.items() if not {*own} & {*self.records}]:
                 yield f"{name} has no DNS record for {listed(missing)}. Players need one for each machine."
             if foreign and has_all_machines:
-                yield f"{name} also resolves to {listed(foreign)}. Delete the DNS records of former machines."
+                yield f"{name} also resolves to {listed(foreign)}. Keep only these machines' DNS records."
 
     def served_elsewhere(self) -> str:
         """Return the address of another machine at which a game answers for the domain, or ""."""
