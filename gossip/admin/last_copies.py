@@ -26,6 +26,8 @@ UNUSABLE: Final = frozenset[ArchiveStateName]({"down", "foreign"})
 
 def unarchived_groups(cluster: ClusterState) -> frozenset[int]:
     """The groups whose archive is unreachable, belongs to another cluster, or has lost what it had."""
+    if cluster.states.get(cluster.archive.node) == "dead":
+        return frozenset(cluster.groups)  # sooner than any timeout, since one copy in memory is gone too
     living = [name for name, state in cluster.states.items() if state in LIVING]
     records = [record for name in living if (record := cluster.current(name))]
     # The supervisors' checks also cover groups without a primary.

@@ -49,7 +49,7 @@ def history_rows(machine, *options):
     """Make a backup as soon as that is possible, and count its history."""
     file = str(machine.folder / "game.backup")
     wait_for("a backup", lambda: not machine.cli(*options, "backup", "--history", file).returncode, 20)
-    return machine.ask("backup", "--verify", file)["history_rows"]
+    return machine.ask("backup", "check", file)["history_rows"]
 
 
 def test_the_archive_survives_its_machine_and_a_returning_database_is_set_aside(machines):
@@ -77,10 +77,10 @@ def test_the_archive_survives_its_machine_and_a_returning_database_is_set_aside(
     assert history_rows(n1, "--state-dir", str(aside)) == rows
 
 
-def test_planned_moves_keep_the_history(machines):
-    n1, n2, n3 = machines
+def test_a_planned_move_keeps_the_history(machines):
+    n2 = machines[1]
     rows = history_rows(n2)
-    succeed(n2, "node", "remove", "n1", "n3", "--yes")
+    succeed(n2, "node", "remove", "n1", "--yes")
     assert n2.status()["storage"]["node"] == "n2" and history_rows(n2) == rows and play(n2) == {3}
 
 

@@ -179,14 +179,14 @@ class StorageSummary(AdminRecord):
 
     state: StorageStateName
     lag_ops: int
+    node: str = fallback("")
+    """The node that runs the embedded PostgreSQL for several machines, if any."""
 
 
-class StorageStatus(StorageSummary):
+class StorageStatus(StorageSummary, kw_only=True):
     """Storage in the full status."""
 
     error: str
-    node: str = fallback("")
-    """The node that runs the embedded PostgreSQL for several machines, or ""."""
     is_current: bool = fallback(True)
     """False if a failover may have replaced that database without this node's knowledge."""
 

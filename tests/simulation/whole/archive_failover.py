@@ -53,7 +53,8 @@ class FailoverWorld(WholeWorld):
                 (folder / name).mkdir()
             self.heal()
             self._supervise()
-            self.after(0.3, lambda: arrive(self, self.bots, 60))
+            self.run_until(2.0)
+            arrive(self, self.bots, 60)
             self.until(
                 lambda: all(each.log.base for node in self.whole_nodes for each in node.set.replicas.values())
             )
