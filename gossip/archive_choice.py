@@ -154,16 +154,15 @@ class ArchiveChoice:
     def _generation_to_propose(self, cluster: ClusterState, latest: ArchiveReplacement, now: float) -> int:
         """The generation with which this node should propose itself, or 0."""
         last = self._last_generation(cluster)
-        if not last and _is_first_holder(cluster):
-            return FIRST_GENERATION
+        if not last:
+            return FIRST_GENERATION if _is_first_holder(cluster) else 0
         if latest.rank > self.current.rank:
-            is_needed = cluster.states.get(latest.node) not in LIVING and latest.generation > FIRST_GENERATION
+            is_needed = cluster.states.get(latest.node) not in LIVING
+        elif self.current.node in cluster.leaving and cluster.reaches(cluster.node, self.current):
+            is_needed = True
         else:
-            is_needed = self.current.node in cluster.leaving and cluster.reaches(cluster.node, self.current)
-        if latest.rank <= self.current.rank or latest.generation == FIRST_GENERATION:
-            is_needed |= now - self._silent_since >= self._patience_s(cluster)
-        is_chosen = is_needed and _successor(cluster, self.current.node) == cluster.node
-        return max(last, FIRST_GENERATION) + 1 if is_chosen else 0
+            is_needed = now - self._silent_since >= self._patience_s(cluster)
+        return last + 1 if is_needed and _successor(cluster, self.current.node) == cluster.node else 0
 
     def _obstacle(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
         """Why the current database must not be given up, or ""."""

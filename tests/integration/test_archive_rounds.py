@@ -8,7 +8,9 @@ import msgpack
 import psycopg
 import pytest
 
+from connserver.admin.backup.write import refuse_refill
 from connserver.cluster.messages import Image
+from connserver.errors import ClusterError
 from connserver.protocol.ids import even_groups, object_id, split_base_op
 from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
@@ -219,3 +221,13 @@ def test_a_split_moves_the_last_partitions_to_the_new_group(postgres: str) -> No
     assert stored(0) == (3, {low, groups.oid}) and stored(1) == (begin + 1, {new_groups.oid})
     with pytest.raises(AssertionError, match="belongs to another group"):
         write(0, 4, 2, Image(high, "thing", 1, b"4"))
+
+
+def test_the_refill_of_a_split_group_is_no_consistent_snapshot_and_no_backup(postgres: str) -> None:
+    ensure_schema(postgres, "demo", 1)
+    groups = Image(object_id(0, GROUPS_LOCAL), GROUPS_KIND, 1, msgpack.packb({"firsts": [0, 32_768]}))
+    with access(postgres).connect("test", sql.WRITE_BOUNDS) as connection:
+        sql.write(connection, 0, 1, Write(9, 1, 0, [groups], True, 7))
+    assert not archived_world(postgres).complete_at  # or a restore could go back to the empty `objects`
+    with pytest.raises(ClusterError, match="not finished refilling"):
+        refuse_refill(postgres)

@@ -108,7 +108,7 @@ def write_backup(
             as_of = _last_write(dsn)
         else:
             refuse_incomplete(config, locations, dsn)
-        _refuse_refill(dsn)
+        refuse_refill(dsn)
         dump_database(programs, dsn, stream, show_size, history=history)
         if stored_replacement(config) != archive:
             raise ClusterError(
@@ -210,7 +210,7 @@ def _last_write(dsn: str) -> str:
     raise ClusterError("this machine's database has no game data; make the backup on a running machine")
 
 
-def _refuse_refill(dsn: str) -> None:
+def refuse_refill(dsn: str) -> None:
     """Raise ClusterError until a refilled database has a consistent snapshot of all groups."""
     from connserver.storage.connection import Bounds, connect, storage_errors
     from connserver.storage.tables import own_tables

@@ -30,6 +30,7 @@ from connserver.cluster.admin_api.topology import (
     ProposeSettings,
     ReportSettingsFile,
 )
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import is_one_machine
 from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
@@ -153,6 +154,19 @@ def plan_change(
     )
 
 
+def _require_shareable(running: Mapping[str, ClusterConfig], level: int) -> None:
+    """Raise ClusterError unless several machines can use the embedded PostgreSQL."""
+    if any(config.storage.dsn_file for config in running.values()):
+        raise ClusterError(
+            "dsn_file is no longer set, but only a restore returns to the embedded PostgreSQL; set it again. "
+            "Nothing was changed"
+        )
+    if level < FeatureLevel.UPDATES:
+        raise ClusterError(
+            "several machines can share the embedded PostgreSQL after `cs-cluster upgrade --finish`"
+        )
+
+
 def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_text: str = "") -> int:
     """Activate a change that was planned from `before`, and return the number of the new settings.
 
@@ -162,6 +176,8 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     """
     folder, number = admin.locations.cluster_dir, change.replaces
     running = read_settings(folder)
+    if change.config.shares_embedded:
+        _require_shareable(running, before.status.level)
     new_files = secret_files(change.config).difference(*map(secret_files, running.values()))
     require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
