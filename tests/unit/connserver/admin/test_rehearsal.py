@@ -14,9 +14,13 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.serialization import to_text
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
+from partition.objects.store import Store
+from partition.versions.version_manager import new_version_manager
 from tests.support.plugin_folders import plugin_folder
-from tests.unit.partition.versions.test_version_manager import OID, World
 
+OID = 1 << 20
 PET = "@plugin.kind('pet')\nclass Pet(Object):\n    gold: int = 0\n"
 BOARD = "from connserver.parts import Leaderboard\nLeaderboard(plugin, 'top', places={})\n"
 
@@ -37,13 +41,14 @@ def loads(request: pytest.FixtureRequest) -> bool:
 def rehearse(tmp_path: Path, loads: bool):
     (library := tmp_path / "library").mkdir()
     running = f"{PET}{BOARD.format(3)}import os\nos.stat({str(library)!r})"
-    world = World(game(tmp_path / "game", "pets", "plugin", running), tmp_path / "n1")
-    world.manager.store_plugin_set(world.store, world.system_objects)
-    world.store.put(Image(OID, "pet", 1, msgpack.packb({"gold": 7})))
-    world.store.put(Image(OID + 1, "top-board", 1, msgpack.packb({"players": ["a", "b", "c"]})))
+    versions = new_version_manager(game(tmp_path / "game", "pets", "plugin", running), tmp_path / "n1", 0)
+    versions.load_from(store := Store())
+    versions.store_plugin_set(store, SystemObjects(store, TurnBuilder()))
+    store.put(Image(OID, "pet", 1, msgpack.packb({"gold": 7})))
+    store.put(Image(OID + 1, "top-board", 1, msgpack.packb({"players": ["a", "b", "c"]})))
     if not loads:
         shutil.rmtree(library)
-    images = list(world.store)
+    images = list(store)
     snapshot = Mock(
         first_partition=0, system_objects=lambda *_: images, read_into=lambda load: [load.add(images)]
     )
