@@ -172,7 +172,7 @@ def _describe_membership(deployment: Deployment) -> Iterator[str]:
             "list changes; players wait for a few seconds each time, and stay logged in."
         )
     if absent := [*roles.unlisted, *roles.dead]:
-        yield f"Keep {describe_nodes(absent)} in the cluster, which passes plugins and web files on to them."
+        yield f"Keep {describe_nodes(absent)} in the cluster, which distributes plugins and web files."
 
 
 def _warnings(deployment: Deployment) -> Iterator[str]:

@@ -69,3 +69,14 @@ class Commands:
             encoding="utf-8",
             errors="replace",
         )
+
+
+class IndentedProgress:
+    """Shows the steps of an operation in this process like the output of a command."""
+
+    def say(self, line: str) -> None:
+        """Print a step."""
+        print(f"  {line}")
+
+    def show(self, text: str) -> None:
+        """Do nothing, because a log has no lines that replace each other."""

@@ -12,13 +12,17 @@ from typing import Literal, NamedTuple
 
 from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import SETTINGS
-from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.host.rolling import try_status
 from connserver.admin.plugins.change import GroupPlugin, all_groups, running_plugins
 from connserver.admin.plugins.consent import ALLOW_HARM, YES
 from connserver.admin.plugins.folders import plugin_name
+from connserver.admin.status import live_nodes
+from connserver.admin.web_files import publish_files, unpublish_files
 from connserver.cluster.admin_api.plugins import ListPlugins, WorkerPlugin
+from connserver.cluster.admin_api.status import GetStatus
 from connserver.config import ClusterConfig, Locations, load_cluster
+from connserver.errors import ClusterError
 from connserver.plugin.package import folder_digest
 from connserver.runtime.web_files.problems import public_files
 
@@ -93,8 +97,14 @@ def converge_plugins(
 
 
 def converge_web_files(commands: Commands) -> None:
-    """Raises ClusterError."""
+    """Raises ClusterError, except for a node that is down: that downloads the files when it returns."""
     config = load_cluster(commands.directory / SETTINGS)
-    if config.gateway.files is not None:
-        print("Publishing the web files")
-        commands.output("files", "publish" if public_files(config.gateway.files, config) else "unpublish")
+    if config.gateway.files is None:
+        return
+    print("Publishing the web files")
+    with Admin(config, Locations(config)) as admin:
+        change = publish_files if public_files(config.gateway.files, config) else unpublish_files
+        nodes = change(admin, progress=IndentedProgress()).nodes
+        live = live_nodes(admin.call(GetStatus()))
+    if problems := [f"{each.node}: {each.problem}" for each in nodes if each.problem and each.node in live]:
+        raise ClusterError(f"not all nodes have the web files; {'; '.join(problems)}")

@@ -13,7 +13,7 @@ import msgspec
 from connserver.admin.client import Admin
 from connserver.admin.deploy.cluster_settings import with_cluster_settings
 from connserver.admin.deploy.layout import SETTINGS, JoinOrder
-from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.steps import start_service
 from connserver.admin.host.service import ACCOUNT
@@ -50,21 +50,13 @@ def with_cluster_nodes(game: GameDirectory) -> None:
         stream.write(text.encode())
 
 
-class _IndentedProgress:
-    def say(self, line: str) -> None:
-        print(f"  {line}")
-
-    def show(self, text: str) -> None:
-        """A log has no lines that replace each other."""
-
-
 def join(game: GameDirectory, arguments: Sequence[str]) -> str:
     """Join with the JoinOrder in the input, start the service, and wait until the node has its groups.
 
     The machine gets the version that the cluster runs, with the cluster's secrets, not the staged one.
     """
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=JoinOrder)
-    file, progress = game.path / SETTINGS, _IndentedProgress()
+    file, progress = game.path / SETTINGS, IndentedProgress()
     endpoint, token = Endpoint.parse(order.endpoint), Token.parse(order.token)
     game.make_room(order.record)
     joined = join_cluster(file, endpoint, token, address=order.host, flags=Overrides(), progress=progress)
