@@ -119,3 +119,12 @@ def test_a_removal_waits_until_the_archive_is_copied(mesh, monkeypatch):
     assert "n1" in mesh.holders
     mesh.broken.clear()
     mesh.until(lambda: "n1" not in mesh.holders)
+
+
+def test_time_in_a_minority_does_not_count_as_silence(mesh):
+    mesh.cuts = {(one, other) for one in NODES for other in NODES}
+    mesh.pass_time(3 * SILENCE_S)
+    isolate(mesh, "n1")
+    healed_at = mesh.now
+    mesh.until(lambda: mesh.holders["n2"] == "n2")
+    assert mesh.now - healed_at >= SILENCE_S

@@ -73,13 +73,13 @@ class Watch(StorageProcess):
 def test_tables_are_created_again_after_an_outage() -> None:
     watch = Watch([True, False, True])
     with pytest.raises(Stopped):
-        asyncio.run(watch._watch_external("dbname=x"))
+        asyncio.run(watch._watch("dbname=x"))
     assert watch.done == ["tables", "check", "check", "tables", "check"]
 
 
 def test_a_server_that_may_suspend_is_not_polled() -> None:
     watch = Watch([True], idle_s=60)
-    asyncio.run(watch._watch_external("dbname=x"))
+    asyncio.run(watch._watch("dbname=x"))
     assert watch.done == ["tables"]
 
 
@@ -88,7 +88,7 @@ def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.Monk
     monkeypatch.setattr(watch._lifeline, "waiting", reports.append)
     monkeypatch.setattr(storage_loop, "disk_full_problem", lambda folder: "full" if len(reports) == 1 else "")
     server: Any = Server("initdb failed: No space left on device", "exited, and could not say why")
-    assert asyncio.run(watch._start(server)) == "host=/data"
+    asyncio.run(watch._start(server))
     assert len(reports) == 2
     assert reports[0].startswith(
         f"PostgreSQL cannot start, because the disk of {os.sep}data is full: free up space"

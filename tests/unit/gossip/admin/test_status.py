@@ -98,7 +98,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "archived": 17,
         "moving_to": [],
     }
-    assert status["storage"] == {"state": "ok", "lag_ops": 12}
+    assert status["storage"] == {"state": "ok", "lag_ops": 12, "node": ""}
     json.dumps(status)
 
 
@@ -177,7 +177,13 @@ def test_the_worst_storage_is_shown_with_its_reason(mesh: Mesh) -> None:
     mesh.report("n1", b"worker:0:10000", 20, 17, storage="down", storage_error="connection refused")
     mesh.run(0.3)
     status = mesh.result("n2", "status", verbose=True)
-    assert status["storage"] == {"state": "down", "lag_ops": 22, "error": "connection refused"}
+    assert status["storage"] == {
+        "state": "down",
+        "lag_ops": 22,
+        "error": "connection refused",
+        "node": "",
+        "is_current": True,
+    }
     texts = [row["text"] for row in status["alerts"]]
     assert any("PostgreSQL is down for groups 0: connection refused" in text for text in texts)
     assert status["alerts"][0]["severity"] == "critical"
