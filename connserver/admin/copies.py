@@ -15,7 +15,7 @@ from typing import Final
 
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import stored_settings
-from connserver.config.service_unit import service_state_dir
+from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.config.shared import with_shared
 from connserver.util.files import replace_file
 
@@ -55,13 +55,18 @@ def enable_detection(config: ClusterConfig) -> None:
             replace_file(_folder(config) / DETECTION_FILE, "")
 
 
+def is_service(config: ClusterConfig) -> bool:
+    """Whether this machine has a system service for the game. Its account may be unable to read the unit."""
+    return os.path.lexists(SYSTEM_UNITS / f"{UNIT_PREFIX}{config.cluster.name}.service")
+
+
 def _evidence(config: ClusterConfig) -> str:
     """Why this machine looks like a copy, or "". A domain that only the machine sets is no evidence."""
     shared = dict(config.local.replaced).get("https.domain")
     if shared and shared != config.https.domain:
         return f"local.toml or CS_DOMAIN overrides the domain {shared}"
     is_restored = os.path.lexists(_folder(config) / RESTORED_FILE)
-    if is_restored and not config.https.domain and not service_state_dir(config.file):
+    if is_restored and not config.https.domain and not is_service(config):
         return "it has restored another server's data, and is not a system service itself"
     return ""
 

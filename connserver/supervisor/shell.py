@@ -339,9 +339,13 @@ class Supervisor:
             config.local.secrets,
         ):
             names.append(CERTIFICATES)
-        if (before.backup, before.log, old) != (config.backup, config.log, new):
+        # The machines share these two jobs, and `https` and `local` decide whether this one is only a copy.
+        affects_both = any(
+            getattr(before, key) != getattr(config, key) for key in ("log", "nodes", "https", "local")
+        )
+        if affects_both or (before.backup, old) != (config.backup, new):
             names.append(BACKUP)
-        if (before.alerts, before.log, before.nodes) != (config.alerts, config.log, config.nodes):
+        if affects_both or before.alerts != config.alerts:
             names.append(NOTIFIER)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 

@@ -174,6 +174,11 @@ def test_status_shows_a_failure_and_then_the_age_of_the_backup():
         taken_at = wait_for("the backup", lambda: cluster.status()["last_backup"])
         assert taken_at[:4] == time.strftime("%Y") and not cluster.status()["alerts"]
         assert f" ago, at {taken_at}" in cluster.cli("status").stdout
+
+        job = cluster.pid("backup")
+        cluster.file.with_name("local.toml").write_text('runs_as = "copy"')
+        cluster.ask("apply", "--yes")
+        wait_for("a job that knows it is a copy", lambda: cluster.pid("backup") not in (0, job))
         assert cluster.down() == 0
         cluster.ask("reset", "--yes")
         assert len([*blocked.iterdir()]) == 1

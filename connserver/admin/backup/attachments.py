@@ -9,6 +9,8 @@ from __future__ import annotations
 import mmap
 import os
 import shutil
+import socket
+import time
 import tomllib
 import zlib
 from collections.abc import Callable, Iterator
@@ -21,9 +23,10 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 import msgspec
 
 from connserver import system
-from connserver.admin.backup.origin import Origin
 from connserver.admin.backup.settings import settings_text
+from connserver.admin.copies import is_copy, is_service
 from connserver.admin.operations import Progress
+from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.system import postgres
@@ -37,6 +40,44 @@ ORIGIN: Final = "origin.json"
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 1 << 20
+
+
+class Origin(AdminRecord):
+    """Where and when a backup was written. `domain` is the one that the machine served, or ""."""
+
+    cluster: str
+    domain: str
+    machine: str
+    time: str
+    is_copy: bool
+    is_service: bool
+
+    @classmethod
+    def here(cls, config: ClusterConfig) -> Origin:
+        """The origin of a backup that this machine writes now."""
+        return cls(
+            cluster=config.cluster.name,
+            domain=config.https.domain,
+            machine=socket.gethostname(),
+            time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+            is_copy=is_copy(config) or _was_run_by_dev(config),
+            is_service=is_service(config),
+        )
+
+    @property
+    def is_other_server(self) -> bool:
+        """Whether a system service on another machine wrote the backup."""
+        return self.is_service and self.machine != socket.gethostname()
+
+
+def _was_run_by_dev(config: ClusterConfig) -> bool:
+    """A command reads cluster.toml without the overrides of `dev`, so it sees production's domain."""
+    from connserver.supervisor.node_settings import read_settings
+
+    with suppress(ClusterError):
+        running = read_settings(config.local.state_dir / config.cluster.name)
+        return any(each.local.open_login for each in running.values())
+    return False
 
 
 def append_attachments(

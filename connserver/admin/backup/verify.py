@@ -8,9 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from connserver.admin.backup.attachments import open_attachments
+from connserver.admin.backup.attachments import Origin, open_attachments
 from connserver.admin.backup.images import stored_images
-from connserver.admin.backup.origin import Origin
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord

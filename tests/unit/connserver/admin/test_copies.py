@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from connserver.admin import copies
-from connserver.admin.backup import attachments, origin, restore
+from connserver.admin.backup import attachments, restore
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.copies import copy_notice, enable_detection, is_copy
 from connserver.admin.notifier.process import NotifierJob
@@ -95,17 +95,18 @@ def test_the_notifier_of_a_copy_does_nothing(tmp_path):
 def test_a_servers_restored_data_is_a_copy_until_a_service_runs_it(tmp_path, monkeypatch, was_service):
     config = load(tmp_path, ALERTS)
     with monkeypatch.context() as server:
-        server.setattr(origin.socket, "gethostname", lambda: "the-server")
-        server.setattr(origin, "service_state_dir", lambda file: tmp_path if was_service else None)
+        server.setattr(attachments.socket, "gethostname", lambda: "the-server")
+        server.setattr(attachments, "is_service", lambda config: was_service)
         file = back_up(config)
     restore._remember_origin(Locations(config), file)
     assert is_copy(start(config)) == was_service
-    monkeypatch.setattr(copies, "service_state_dir", lambda file: tmp_path)
+    monkeypatch.setattr(copies, "SYSTEM_UNITS", tmp_path)
+    (tmp_path / "connserver-game.service").touch(0)
     assert not is_copy(config)
 
 
 def test_a_backup_says_whose_data_it_has(tmp_path, monkeypatch):
-    monkeypatch.setattr(origin.socket, "gethostname", lambda: "be\x1brlin")
+    monkeypatch.setattr(attachments.socket, "gethostname", lambda: "be\x1brlin")
     config = load(tmp_path, DOMAIN)
     assert "data of game (game.test), written on the machine berlin at 20" in describe_backup(back_up(config))
     assert "a COPY of game (no domain)" in describe_backup(back_up(load(tmp_path, DOMAIN, NO_DOMAIN)))
