@@ -20,6 +20,7 @@ from connserver.cluster.admin_api.status import ProcessStatus
 from connserver.cluster.states import BACKUP, CERTIFICATES, CHECKING, ProcessStateName
 from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.errors import ClusterError, ConnServerError
+from connserver.supervisor.node_settings import read_settings
 
 JOBS: Final = {CERTIFICATES: "the certificate", BACKUP: "the backup"}
 SETTLED: Final = frozenset[ProcessStateName]({"ready", "failed"})
@@ -121,8 +122,11 @@ def _await_job(
 
 
 def _local_jobs(admin: Admin) -> list[ProcessStatus]:
-    status, nodes = try_status(admin), {node.name for node in admin.config.host_nodes}
-    return [row for row in status.processes if row.role in JOBS and row.node in nodes] if status else []
+    """The first machine's settings do not name its node, so only its supervisor knows that."""
+    if (status := try_status(admin)) is None:
+        return []
+    nodes = read_settings(admin.locations.cluster_dir)
+    return [row for row in status.processes if row.role in JOBS and row.node in nodes]
 
 
 def _problems(jobs: list[ProcessStatus]) -> dict[str, str]:

@@ -14,9 +14,12 @@ from connserver.admin.deploy import execution, machines
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy.cluster_settings import settings_digest, with_cluster_settings
 from connserver.admin.deploy.domain import Domain
+from connserver.admin.deploy.server import outcome
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import MARKER, survey
 from connserver.admin.operations import ignore
+from connserver.cluster.states import CERTIFICATES
+from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.load import load_for_other_host
 from connserver.config.schema import HttpsConfig
 from connserver.errors import ClusterError
@@ -175,6 +178,14 @@ def test_the_nodes_and_the_dsn_belong_to_the_cluster(own, names):
     text = with_cluster_settings(SETTINGS + own + EDIT, GROWN, json.dumps({"nodes": nodes}))
     assert tomllib.loads(text) == tomllib.loads(GROWN + EDIT) | {"nodes": nodes}
     assert settings_digest(text) == settings_digest(SETTINGS + EDIT) != settings_digest(SETTINGS)
+
+
+def test_the_first_machine_does_not_report_the_certificate_of_another(monkeypatch):
+    rows = [Mock(role=CERTIFICATES, node=name) for name in ("n1", "n2")]
+    monkeypatch.setattr(outcome, "try_status", lambda admin: Mock(processes=rows))
+    monkeypatch.setattr(outcome, "read_settings", lambda folder: {"n1": None})
+    config = ClusterConfig(nodes=tuple(NodeConfig(name=row.node) for row in rows))
+    assert outcome._local_jobs(Mock(config=config)) == rows[:1]
 
 
 def test_a_closed_https_port_is_reported_but_not_a_laptop_without_ipv6(monkeypatch):
