@@ -24,6 +24,8 @@ from connserver.util.text_file import decode_text
 SERVER: Final = "connserver"
 """Games list it for their editors. It is left out, because installing it would replace the server."""
 
+INSTALL_THEM: Final = "run `cs-cluster install` on every machine"
+
 _INCLUDE: Final = re.compile(r"(?:-(r|c)|--(r)equirement|--(c)onstraint)[ =]*(?!.*://)(.+)")
 _FOR_PIP: Final = re.compile(r"^[-.]|[/\\]|\$\{|^file:|\.(whl|zip|tar|tgz)\b")
 """An option, a path, a URL or a variable, which pip judges."""
@@ -60,8 +62,7 @@ class Requirements:
 
     def warnings(self) -> list[str]:
         """Return `problems` and `unmet`, with the remedy."""
-        remedy = "run `cs-cluster install` on every machine"
-        return [*self.problems, *(f"{text}; {remedy}" for text in self.unmet())]
+        return [*self.problems, *(f"{text}; {INSTALL_THEM}" for text in self.unmet())]
 
     def _read(self, file: Path) -> None:
         if (file := file.parent.resolve() / file.name) in self.files:

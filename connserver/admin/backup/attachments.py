@@ -102,10 +102,27 @@ def append_attachments(
 
 
 def _libraries(config: ClusterConfig) -> str:
-    """The libraries that the game's directory declares, except by URL or path: those can hold passwords."""
-    from connserver.plugin.requirements import Requirements
+    """The libraries that the game's directory declares, except by URL or path: those can hold passwords.
 
-    return "".join(f"{each}\n" for _, each in Requirements([config.file.parent]).named if not each.url)
+    A deployed game also needs those of the versions that workers import for their migrations back.
+    """
+    from packaging.requirements import Requirement
+    from packaging.utils import canonicalize_name
+
+    from connserver.admin.deploy.layout import RECORD, Record
+    from connserver.plugin.requirements import Requirements, requirements_of
+
+    libraries = [each for _, each in Requirements([config.file.parent]).named]
+    names = {canonicalize_name(each.name) for _, each in requirements_of(config).named}
+    with suppress(OSError, msgspec.DecodeError):
+        record = msgspec.json.decode((config.file.parent.parent / RECORD).read_bytes(), type=Record)
+        for line in (line for lines in record.requirements.values() for line in lines):
+            with suppress(ValueError):  # an option or a path
+                former = Requirement(line.partition(" --")[0])
+                if (name := canonicalize_name(former.name)) not in names:
+                    names.add(name)
+                    libraries.append(former)
+    return "".join(f"{each}\n" for each in libraries if not each.url)
 
 
 def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:

@@ -54,10 +54,12 @@ class Record(Struct, frozen=True):
     """What deployments have put into the game's directory. All other files there are the server's own.
 
     `settings` has the digests of their cluster.toml; a file with another one was edited on the server.
+    `requirements` has the lines for pip of each plugin version that workers may import, by its digest.
     """
 
     files: list[str] = field(default_factory=list)
     settings: list[str] = field(default_factory=list)
+    requirements: dict[str, list[str]] = field(default_factory=dict)
 
 
 class JoinOrder(Struct, frozen=True):

@@ -12,6 +12,7 @@ from connserver.admin.deploy.order import decide
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import converge_plugins, converge_web_files
 from connserver.admin.deploy.server.facts import feature_level
+from connserver.admin.deploy.server.former_libraries import remember_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.outcome import report_outcome
 from connserver.admin.deploy.server.steps import ThisMachine, service_of, start_service
@@ -39,6 +40,7 @@ def activate(game: GameDirectory) -> bool:
 
 def conclude(game: GameDirectory, *, is_first: bool = False) -> bool:
     """Finish a deployment whose steps have succeeded on all machines; returns whether nothing is missing."""
+    remember_libraries(game)
     game.commit()
     link_program(game)
     before = None if is_first else ThisMachine(game).before

@@ -11,6 +11,7 @@ from typing import Any, Final
 from connserver.admin.deploy.layout import UPLOADS
 from connserver.admin.host.apply import PLUGINS_STAY
 from connserver.errors import ClusterError
+from connserver.plugin.requirements import INSTALL_THEM
 
 ALLOW_DELETION: Final = "To accept that, deploy with --allow-deletion"
 
@@ -27,7 +28,7 @@ class Commands:
         with self._start(words, stderr=subprocess.STDOUT, timeout_s=timeout_s) as process:
             assert process.stdout is not None
             for line in process.stdout:
-                if PLUGINS_STAY not in line:  # a deployment changes them next
+                if PLUGINS_STAY not in line and INSTALL_THEM not in line:  # a deployment changes them next
                     print(f"  {self._for_developer(line)}", end="")
         if process.returncode:
             raise ClusterError(

@@ -31,9 +31,9 @@ class GameDirectory:
         self.path, self.staged = self.home / GAME, upload / GAME
         self.manifest = msgspec.json.decode((upload / MANIFEST).read_bytes(), type=Manifest)
         self._previous, self._switched = upload / "previous", upload / "switched"
-        self._record = Record()
+        self.record = Record()
         with suppress(FileNotFoundError):
-            self._record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
+            self.record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
 
     def stage(self) -> None:
         """Complete the upload with the files that have not changed. Raises ClusterError."""
@@ -47,7 +47,7 @@ class GameDirectory:
     @contextmanager
     def with_own_files(self) -> Iterator[None]:
         """Let the staged game have the server's own files too, such as local.toml and secrets."""
-        own = [name for name in _names(self.path) if name not in self._record.files]
+        own = [name for name in _names(self.path) if name not in self.record.files]
         linked = [name for name in own if not os.path.lexists(self.staged / name)]
         try:
             for name in linked:
@@ -65,9 +65,9 @@ class GameDirectory:
     def switch(self) -> None:
         """Put the staged files in, and take the obsolete ones out. This can follow `restore`, or itself."""
         new, secrets = self._staged_record(), self.manifest.secrets
-        names = sorted({*self._record.files, *new.files} - {*secrets})
+        names = sorted({*self.record.files, *new.files} - {*secrets})
         # Recorded first, so that a deployment after a power failure knows which files are not the server's.
-        self._write_record(Record(names, [*self._record.settings, *new.settings]))
+        self._write_record(Record(names, [*self.record.settings, *new.settings], new.requirements))
         if not self._previous.exists():
             copy = Path(mkdtemp(dir=self.upload))
             for name in names:
@@ -84,6 +84,10 @@ class GameDirectory:
         """Record that the staged game is the deployed one."""
         self._write_record(self._staged_record())
 
+    def record_requirements(self, requirements: dict[str, list[str]]) -> None:
+        """See `Record`."""
+        self._write_record(Record(self.record.files, self.record.settings, requirements))
+
     def restore(self) -> None:
         """Undo `switch`, also a partial one or that of another process. Secrets stay."""
         if self._previous.exists():
@@ -95,10 +99,12 @@ class GameDirectory:
         """The staged cluster.toml differs from the uploaded one if it has got the cluster's nodes."""
         text = decode_text((self.staged / SETTINGS).read_bytes())
         settings = [self.manifest.files[SETTINGS], settings_digest(text)]
-        return Record(sorted({*_names(self.staged)} - {*self.manifest.secrets}), settings)
+        return Record(
+            sorted({*_names(self.staged)} - {*self.manifest.secrets}), settings, self.record.requirements
+        )
 
     def _mirror(self, source: Path, names: list[str]) -> None:
-        for name in sorted({*self._record.files} - {*names}):
+        for name in sorted({*self.record.files} - {*names}):
             if (self.path / name).is_file():
                 (self.path / name).unlink()
                 self._remove_empty_directories(name)
@@ -113,7 +119,7 @@ class GameDirectory:
 
     def make_room(self, record: Record) -> None:
         """Prepare for the files of a machine with this record. Those of earlier attempts are set aside."""
-        for name in {*record.files, *self._record.files, *self.manifest.secrets, SETTINGS, SECRET_FILE}:
+        for name in {*record.files, *self.record.files, *self.manifest.secrets, SETTINGS, SECRET_FILE}:
             if os.path.lexists(self.path / name):
                 _move(self.path / name, self.home / f"before-join-{self.upload.name}" / name)
         self._write_record(record)
@@ -124,9 +130,9 @@ class GameDirectory:
                 (self.path / parent).rmdir()
 
     def _write_record(self, record: Record) -> None:
-        with replacing(self.home / RECORD) as stream:
+        with replacing(self.home / RECORD, mode=0o644) as stream:  # the service reads it for backups
             stream.write(msgspec.json.encode(record))
-        self._record = record
+        self.record = record
 
 
 def _names(directory: Path) -> list[str]:

@@ -14,6 +14,7 @@ from connserver.admin.client import Admin
 from connserver.admin.deploy.cluster_settings import with_cluster_settings
 from connserver.admin.deploy.layout import SETTINGS, JoinOrder
 from connserver.admin.deploy.server.commands import Commands, IndentedProgress
+from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.steps import start_service
 from connserver.admin.host.service import ACCOUNT
@@ -59,6 +60,9 @@ def join(game: GameDirectory, arguments: Sequence[str]) -> str:
     file, progress = game.path / SETTINGS, IndentedProgress()
     endpoint, token = Endpoint.parse(order.endpoint), Token.parse(order.token)
     game.make_room(order.record)
+    if any(order.record.requirements.values()):
+        install_former_libraries(game, order.record.requirements)
+        Commands(Path(sys.executable), game.staged).output("install", game.staged)  # its versions prevail
     joined = join_cluster(file, endpoint, token, address=order.host, flags=Overrides(), progress=progress)
     start_service(Commands(Path(sys.executable), game.path), ACCOUNT)
     config = load_cluster(file)

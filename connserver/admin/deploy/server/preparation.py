@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -16,6 +14,7 @@ from connserver import system
 from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
+from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.steps import begin_update, service_of
@@ -25,7 +24,6 @@ from connserver.config import load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
 from connserver.plugin.requirements import installed_version
-from connserver.util.files import replace_file
 
 COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
 """Marks a Python environment that has all its libraries. It is never changed afterwards, but must be rebuilt
@@ -75,16 +73,9 @@ def _complete_environment(game: GameDirectory, commands: Commands) -> None:
     from connserver.storage.account import current_account
     from connserver.storage.programs import find_programs
 
-    locked = locked_versions()
-    if (game.path / SETTINGS).exists():
-        # With their libraries, the previous plugins run here, which avoids a stop. Their pins must not last.
-        replace_file(pins := game.upload / "pins.txt", "\n".join(map("==".join, locked.items())))
-        install = [sys.executable, "-P", "-m", "connserver.cli", "install", str(game.path)]
-        subprocess.run(
-            install, env={**os.environ, "PIP_CONSTRAINT": str(pins)}, capture_output=True, check=False
-        )
+    install_former_libraries(game, game.record.requirements)  # so that the running plugins need no stop
     commands.run("install", "--quiet", game.staged)
-    for name, version in locked.items():
+    for name, version in locked_versions().items():
         if (installed := installed_version(name)) != version:
             print(f"Note: the game's libraries need {name} {installed}; ConnServer was tested with {version}")
     print("Downloading PostgreSQL, unless the server has it")

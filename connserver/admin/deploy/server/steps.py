@@ -25,6 +25,7 @@ from connserver.admin.deploy.server.convergence import (
     read_plugins,
 )
 from connserver.admin.deploy.server.facts import find_facts, is_service_running, run_rehearsal
+from connserver.admin.deploy.server.former_libraries import remember_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.outcome import (
     POLL_INTERVAL_S,
@@ -62,7 +63,8 @@ class Before(Struct, frozen=True, kw_only=True):
 
 def service_of(game: GameDirectory) -> ServiceUnit | None:
     """The game's service, as it is installed now."""
-    return read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
+    unit = read_unit(system_unit(load_for_other_host(game.staged / SETTINGS)))
+    return unit and unit._replace(python=unit.python.with_name("python"))  # `cs-cluster` calls it python3
 
 
 def begin_update(game: GameDirectory, unit: ServiceUnit) -> Facts:
@@ -169,6 +171,7 @@ class ThisMachine:
         if is_undo:
             self._game.restore()
         else:
+            remember_libraries(self._game)
             self._game.switch()
             hand_over_secrets(config := self._config, Locations(config).owner, print)
 
@@ -193,7 +196,9 @@ class ThisMachine:
         """Start the service if it is down, and restart it if it needs another unit, as for a low port."""
         commands, account = self._installed, self._unit.account
         wanted = commands.output("service", "install", "--print", "--account", account)
-        if not is_service_running(self._game) or system_unit(self._config).read_text("utf-8") != wanted:
+        differing = {*wanted.splitlines()} ^ {*system_unit(self._config).read_text("utf-8").splitlines()}
+        # `upgrade` adds --node to the command, which is no reason for a restart.
+        if not is_service_running(self._game) or any(not line.startswith("ExecStart=") for line in differing):
             start_service(commands, account)
             commands.output("upgrade", "--yes")  # waits until the next machine may restart
 

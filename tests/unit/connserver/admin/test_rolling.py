@@ -66,8 +66,9 @@ def test_an_alert_that_the_new_primary_reports_late_is_not_new(host: Host) -> No
     assert host.steps == ["n2 leads", "n1 restarts", "n1 leads"]
 
 
-def test_an_alert_about_different_settings_does_not_count(host: Host) -> None:
-    alert = Alert("", "warning", "another cluster.toml", "settings:54e6c5b1c423fe22", "settings-differ")
+@pytest.mark.parametrize("name", ["settings-differ", "libraries-differ"])
+def test_an_alert_about_differing_nodes_does_not_count(host: Host, name) -> None:
+    alert = Alert("", "warning", "another cluster.toml", "settings:54e6c5b1c423fe22", name)
     host.on_restart = lambda node: host.alerts.append(alert)
     restart(host, "n1")
     assert host.steps == ["n2 leads", "n1 restarts", "n1 leads"]
