@@ -32,7 +32,6 @@ def machines():
         succeed(all_[0], "keygen")
         for number, machine in enumerate(all_, 1):
             machine.file.write_text(text)
-            machine.environment["CS_NODE"] = f"n{number}"
             (machine.folder / "local.toml").write_text(f'node = "n{number}"\n')
             if number > 1:
                 shutil.copy(all_[0].folder / "cluster.secret", machine.folder)
@@ -65,8 +64,9 @@ def test_the_archive_survives_its_machine_and_a_returning_database_is_set_aside(
 
     n2.kill(), n3.kill()
     assert "does not have the current archive" in n3.cli("backup", str(n3.folder / "b.backup")).stderr
+    (n1.folder / "local.toml").unlink()  # as on a machine that finds its node by its address
     assert not n1.ask("backup", str(n1.folder / "stale.backup"))["complete"]
-    n1.start()
+    n1.start("--node", "n1")
     wait_for(
         "a refusal",
         lambda: "storage" in n1.named() and "may be outdated" in n1.cli("backup", str(n1.folder)).stderr,

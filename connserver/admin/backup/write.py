@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
-from connserver.admin.host.database import database_of_stopped, is_running, require_current
+from connserver.admin.host.database import database_of_stopped, is_running, is_shared, require_current
 from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.output_files import has_content, write_errors
 from connserver.admin.polling import attempts, until
@@ -21,7 +21,7 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.last_copy import AWAIT_FAILOVER, REPAIR_ARCHIVE
 from connserver.errors import ClusterError, StorageError
-from connserver.storage.replacement import external_dsn, fails_over, stored_replacement
+from connserver.storage.replacement import external_dsn, stored_replacement
 from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
 
@@ -82,7 +82,7 @@ def write_backup(
     if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
     is_online, as_of = is_running(config), ""
-    is_shared = fails_over(active_config(config))
+    has_peers = is_shared(config)
     require_current(admin)
     archive = stored_replacement(config)
 
@@ -98,12 +98,12 @@ def write_backup(
             with connect(dsn, "backup", Bounds()) as connection:
                 major = major_version(connection)
         except StorageError as error:
-            remedy = AWAIT_FAILOVER if is_shared else REPAIR_ARCHIVE
+            remedy = AWAIT_FAILOVER if has_peers else REPAIR_ARCHIVE
             raise StorageError(f"{str(error).rstrip('?.')}. {remedy}; then try again") from None
         programs = programs_for_server(major, locations.storage_dir, progress.show)
         if is_online:
             as_of = wait_until_archived(admin, dsn)
-        elif is_shared:
+        elif has_peers:
             progress.say("This machine is stopped, so the others may have later changes.")
             as_of = _last_write(dsn)
         else:
@@ -120,7 +120,7 @@ def write_backup(
     return WrittenBackup(
         name,
         str(path),
-        complete=not (is_online or is_shared),
+        complete=not (is_online or has_peers),
         as_of=as_of,
         replaced_bytes=size,
         web_files=attached,

@@ -16,7 +16,7 @@ from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.host.archive_refill import prepare_database, wait_until_refilled
-from connserver.admin.host.database import require_database
+from connserver.admin.host.database import is_shared, require_database
 from connserver.admin.host.last_copy import QUERY_TIMEOUT_S
 from connserver.admin.host.prerequisites import storage_problem
 from connserver.admin.host.secret_access import require_access
@@ -32,14 +32,13 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.states import LIVING
 from connserver.config import ClusterConfig
-from connserver.config.active_settings import active_config
 from connserver.config.editing import with_values
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError, StorageError
 from connserver.storage.connection import Bounds, connect, describe_dsn
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.relocation import relocate
-from connserver.storage.replacement import external_dsn, fails_over
+from connserver.storage.replacement import external_dsn
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.supervisor.task_file import running_task
 from connserver.util.files import replace_file
@@ -74,7 +73,7 @@ def is_down(admin: Admin) -> bool:
 
 def is_lost(admin: Admin) -> bool:
     """Whether no node can use the database, so that the workers must refill the new one."""
-    is_local = is_embedded(admin) and not fails_over(active_config(admin.config))
+    is_local = is_embedded(admin) and not is_shared(admin.config)
     return is_down(admin) and (is_local or not _is_reached(admin))
 
 
@@ -187,7 +186,7 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
         relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
         task.show("")
         task.say("The copy is complete.")
-    if fails_over(active_config(admin.config)):  # the other machines do not have the file
+    if is_shared(admin.config):  # the other machines do not have the file
         holder = read_snapshot(admin).status.storage.node
         admin.call(ReplaceArchive(dsn=dsn))
         wait_until_refilled(admin, dsn, task)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError, StorageError
-from connserver.storage.replacement import external_dsn, fails_over, stored_replacement
+from connserver.storage.replacement import external_dsn, stored_replacement
 from connserver.util.accounts import acting_as, name_of
 from connserver.util.files import Owner
 
@@ -24,6 +24,11 @@ def is_running(config: ClusterConfig) -> bool:
     from connserver.storage.lock import LOCK_FILE, is_locked
 
     return is_locked(config.local.state_dir / config.cluster.name / LOCK_FILE)
+
+
+def is_shared(config: ClusterConfig) -> bool:
+    """Whether the archive is in an embedded PostgreSQL that can move between machines."""
+    return bool(stored_replacement(config).node) and active_config(config).shares_embedded
 
 
 @contextmanager
@@ -73,10 +78,7 @@ def _require_holder(config: ClusterConfig) -> None:
     from connserver.storage.generations import stored_generation
 
     archive = stored_replacement(config)
-    if not archive.node or not fails_over(active_config(config)):
-        return
-    is_older = 0 < stored_generation(Locations(config).storage_dir) < archive.generation
-    if archive.node != config.host_nodes[0].name or is_older:
+    if is_shared(config) and stored_generation(Locations(config).storage_dir) < archive.generation:
         raise ClusterError(
             f"this machine is stopped, and does not have the current archive ({archive.description}); start "
             "it, or run the command on a machine that is running"
@@ -87,8 +89,8 @@ def require_current(admin: Admin) -> None:
     """Refuse to read the archive through a running machine that may have missed a failover."""
     from connserver.cluster.admin_api.status import GetStatus
 
-    is_shared = fails_over(active_config(admin.config)) and is_running(admin.config)
-    if is_shared and not admin.call(GetStatus()).storage.is_current:
+    config = admin.config
+    if is_shared(config) and is_running(config) and not admin.call(GetStatus()).storage.is_current:
         raise ClusterError(
             "this machine does not reach a majority of the nodes, or the archive is moving, so its database "
             "may be outdated; try again, or use another machine. If the others are lost for good, run "
