@@ -58,6 +58,7 @@ class ArchiveChoice:
         self._silent_since = inf
         self._progress: set[str] = set()
         """What the holder's storage process has reported while starting. New progress is not silence."""
+        self._pid: int | None = None
 
     def replace_with(self, dsn: str, cluster: ClusterState) -> None:
         """The generation is at least the Unix time, so it also exceeds one that only a dead node knows."""
@@ -109,7 +110,7 @@ class ArchiveChoice:
             and abs(self._wall_ms() / 1000 - current.since) < NOTICE_S
         ):
             text = (
-                f"The archive has failed over to {current.node}, with all game data but without the change "
+                f"The archive has failed over to {current.node} without the change "
                 f"history. Changes before {datetime.fromtimestamp(current.since, UTC):%Y-%m-%d %H:%M} UTC "
                 "can no longer be undone. If the former machine returns, it sets its database aside."
             )
@@ -131,9 +132,11 @@ class ArchiveChoice:
             self._silent_since, self._progress = inf, set()
         elif storage and is_starting and storage.reason not in self._progress:
             self._progress.add(storage.reason)
-            self._silent_since = inf
+            # A restarted process begins with the error of the previous one, which can differ each time.
+            self._silent_since = inf if storage.pid == self._pid else min(self._silent_since, now)
         else:
             self._silent_since = min(self._silent_since, now)
+        self._pid = storage.pid if storage and storage.pid else None
 
     def _is_working(self, cluster: ClusterState) -> bool:
         """Whether any node can use the database. A firewall that blocks the others would do so anywhere."""

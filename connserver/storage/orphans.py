@@ -98,8 +98,18 @@ def _find_servers(data_folders: frozenset[str], account: Account) -> Iterator[ps
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.NoSuchProcess, psutil.ZombieProcess):
             folder, program = _inspect(process, account)
-            if folder in data_folders and Path(program).name.removesuffix(" (deleted)") in PROGRAMS:
+            is_server = Path(program).name.removesuffix(" (deleted)") in PROGRAMS
+            if is_server and folder in data_folders and _works_in(process, Path(folder)):
                 yield process
+
+
+def _works_in(process: psutil.Process, folder: Path) -> bool:
+    """False if the process is in a container, where the same path leads to another directory."""
+    links = system.process_links(process.pid)
+    try:
+        return not links or folder.samefile(links[0])
+    except OSError as error:
+        return isinstance(error, PermissionError)
 
 
 def _inspect(process: psutil.Process, account: Account) -> tuple[str, str]:

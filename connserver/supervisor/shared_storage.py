@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
 from contextlib import suppress
 from typing import Final
 
@@ -31,6 +32,9 @@ INCOMING: Final = "incoming"
 """The state directory of a copy in progress, which no other process can find."""
 COPY_ATTEMPTS: Final = 10
 """About half a minute, in which the former holder restarts its server."""
+MAX_FAILURES: Final = 6
+"""After these failed checks, the holder restarts its hung server. That precedes a failover, and keeps the
+history."""
 REFRESH_INTERVAL_S: Final = 2.0
 
 log = telemetry.get_logger(__name__)
@@ -63,11 +67,13 @@ class SharedStorageProcess(StorageProcess):
             log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
         if archive.node == node:
             await self._hold(server, credentials)
-        await asyncio.gather(
-            self._refresh(server, credentials),
-            self._watch(server.dsn, archive.description),
-            *([self._wait_for_exit(server)] if archive.node == node else []),
-        )
+            watches = [
+                self._watch(server.dsn, archive.description, MAX_FAILURES),
+                self._wait_for_exit(server),
+            ]
+        else:
+            watches = [self._watch(server.dsn, archive.description)]
+        await asyncio.gather(self._refresh(server, credentials), *watches)
 
     async def _hold(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
         """Start the server of the current generation. Without a copy, the workers fill its database."""
@@ -138,8 +144,15 @@ class SharedStorageProcess(StorageProcess):
 
     def _listen(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
         config, node = self._options.config, self._options.node
-        host = RESOLVER.own_address(config.node(node).host)
-        server.settings |= credentials.server_settings(host, database_port(config, node))
+        host, port = RESOLVER.own_address(config.node(node).host), database_port(config, node)
+        try:
+            with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+                system.bind_port(probe, host, port)
+        except OSError as error:
+            raise StorageError(
+                f"PostgreSQL cannot listen on {host} port {port}: {error.strerror}; free that port"
+            ) from None
+        server.settings |= credentials.server_settings(host, port)
 
     def _address(self, name: str) -> tuple[str, int] | None:
         """Where a node's server listens, or None if the node is unknown."""

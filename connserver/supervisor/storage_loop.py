@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from math import inf
 from typing import Final
 
 from msgspec import to_builtins
@@ -166,8 +167,11 @@ class StorageProcess:
 
     # --- monitoring -----------------------------------------------------------------------------
 
-    async def _watch(self, dsn: str, description: str = "") -> None:
-        """Report whether a server answers. `description` is given for an embedded one."""
+    async def _watch(self, dsn: str, description: str = "", max_failures: float = inf) -> None:
+        """Report whether a server answers. `description` is given for an embedded one.
+
+        Raises StorageError after `max_failures` in a row.
+        """
         from connserver.storage.connection import describe_dsn
 
         ensured = False
@@ -193,7 +197,8 @@ class StorageProcess:
                     str(error), error.code if isinstance(error, DatabaseUnreachable) else ""
                 )
                 ensured = False  # the server may come back as a different one, without tables
-                failures += 1
+                if (failures := failures + 1) >= max_failures:
+                    raise
                 await self._pause(RETRY_S.delay(failures))
 
     # --- waiting --------------------------------------------------------------------------------

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from tests.failures.database import Database
-from tests.integration.test_lost_database import alerts, play, succeed
 from tests.support.cluster import PATIENT, new_cluster, wait_for
+from tests.support.counting import alerts, play, succeed
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -91,3 +93,12 @@ def test_all_machines_follow_a_move_to_an_external_database(machines):
         succeed(n2, "storage", "move", database.dsn, "--yes")
         n1.kill()
         assert play(n3) == {3} and history_rows(n3) > rows
+
+
+def test_a_hung_server_is_restarted_before_a_failover_would_cost_the_history(machines):
+    n1, n2, _ = machines
+    rows, before = history_rows(n2), n1.named()["storage"]
+    (pid_file,) = n1.folder.glob("state/test/storage/pg*/postmaster.pid")
+    os.kill(int(pid_file.read_text().split()[0]), signal.SIGSTOP)
+    wait_for("the restart", lambda: n1.named().get("storage", before) != before, 30)
+    assert history_rows(n2) == rows

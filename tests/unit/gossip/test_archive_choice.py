@@ -17,6 +17,7 @@ class SharedMesh(OperationsMesh):
 
     def __init__(self, with_data=""):
         self.with_data, self.broken, self.blocked, self.progress = with_data, set(), set(), ""
+        self.pid = 1
         super().__init__()
         self.until(lambda: all(self.holders.values()))
         self.pass_time(0.5)
@@ -39,7 +40,7 @@ class SharedMesh(OperationsMesh):
         if not wanted.node:
             return [storage_row(name, ArchiveReplacement() if name == self.with_data else None)]
         if name == wanted.node and name in self.broken:
-            return [replace(storage_row(name, None), reason=self.progress, reason_code="")]
+            return [replace(storage_row(name, None), pid=self.pid, reason=self.progress, reason_code="")]
         is_served = self.holders.get(wanted.node) == wanted.node and wanted.node not in self.broken
         is_cut = name != wanted.node and (name in self.blocked or (name, wanted.node) in self.cuts)
         return [storage_row(name, wanted if is_served and not is_cut else None)]
@@ -91,6 +92,14 @@ def test_a_database_that_cannot_start_is_skipped_unless_it_makes_progress(mesh):
         mesh.pass_time(SILENCE_S / 2)
     assert mesh.holders["n2"] == "n1"
     assert mesh.until_holder("n3").generation == 3
+
+
+def test_the_errors_of_a_crash_loop_are_no_progress(mesh):
+    mesh.broken = {"n1"}
+    for pid in range(2, 6):
+        mesh.pid, mesh.progress = pid, f"process {pid - 1} has crashed"
+        mesh.pass_time(SILENCE_S / 2)
+    assert mesh.holders["n2"] == "n2"
 
 
 def test_a_reboot_gets_more_time_and_an_alert(mesh):

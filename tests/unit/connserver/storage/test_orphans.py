@@ -58,7 +58,15 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> list[FakeProcess]:
     processes: list[FakeProcess] = []
     monkeypatch.setattr(psutil, "process_iter", lambda: iter([one for one in processes if one.alive]))
     monkeypatch.setattr(orphans, "STEP_S", (0.0, 0.0, 0.0))
+    monkeypatch.setattr(orphans.system, "process_links", lambda pid: [])
     return processes
+
+
+def test_a_server_with_the_same_path_in_a_container_is_spared(machine, monkeypatch, tmp_path):
+    real = {20: tmp_path, 21: tmp_path.parent}
+    monkeypatch.setattr(orphans.system, "process_links", lambda pid: [real[pid]])
+    machine += [FakeProcess(pid, folder=str(tmp_path)) for pid in real]
+    assert terminate_orphans([tmp_path], ACCOUNT) == 1 and not machine[1].got
 
 
 def test_only_postgresql_in_our_directory_is_terminated(machine: list[FakeProcess]) -> None:
