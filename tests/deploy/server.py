@@ -31,7 +31,7 @@ WITH_SYSTEMD = (
 PRIVATE = ["unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 BOOT = """
 ip link set lo up
-mkdir "$0/etc" "$0/work" "$0/opt"
+mkdir -p "$0/etc" "$0/work" "$0/opt"
 mount -t overlay etc -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" /etc
 for folder in /run /var/lib /var/log /usr/local/bin; do mount -t tmpfs -o mode=755 private $folder; done
 mkdir -p /run/systemd/system /etc/systemd/system

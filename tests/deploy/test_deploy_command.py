@@ -366,7 +366,8 @@ def test_releases_follow_each_other(game, table):
     for row in TABLES[table]:
         game.deploy(*row)
         if "Keeping the environment" in row:  # a restore needs the library too
-            game.server.run("cs-cluster backup /run/copy && cs-cluster backup extract /run/copy /run/game")
+            game.server.run("cs-cluster backup /run/copy")
+            game.server.run("cs-cluster --cluster /run/game/cluster.toml backup extract /run/copy")
             assert game.server.run("cat /run/game/requirements.txt") == "dice==1\n"
 
 
