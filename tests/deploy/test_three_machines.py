@@ -178,6 +178,7 @@ def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fl
     fleet.edit("two")
     (fleet.game / "cluster.toml").write_text(f"{SETTINGS}keepalive_ms = 20000\n")
     assert "REPLACE the dead node n1" in fleet.deploy("s4 s2 s3")
+    fleet.run("s4", "cs-cluster backup /var/lib/game.backup")
     assert "keepalive_ms = 20000" in fleet.run("s4", "cs-cluster config show")
 
     fleet.destroy("s2")
