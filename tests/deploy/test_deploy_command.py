@@ -368,7 +368,7 @@ def test_releases_follow_each_other(game, table):
         if "Keeping the environment" in row:  # a restore needs the library too
             game.server.run("cs-cluster backup /run/copy")
             game.server.run("cs-cluster --cluster /run/game/cluster.toml backup extract /run/copy")
-            assert game.server.run("cat /run/game/requirements.txt") == "dice==1\n"
+            assert game.server.run("cat /run/game/requirements.txt").startswith("dice==1  # for")
 
 
 @pytest.mark.timeout(600)

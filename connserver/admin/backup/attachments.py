@@ -36,6 +36,8 @@ MARKER: Final = b"\nConnServer backup: settings and web files\n"
 """Precedes the archive, and is also its comment. A file that has it only once was cut off."""
 SETTINGS: Final = "cluster.toml"
 REQUIREMENTS: Final = "requirements.txt"
+FOR_VERSION: Final = "  # for the stored plugin version "
+"""In REQUIREMENTS, stands between a library that the game has dropped and a digest."""
 ORIGIN: Final = "origin.json"
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
@@ -112,17 +114,18 @@ def _libraries(config: ClusterConfig) -> str:
     from connserver.admin.deploy.layout import RECORD, Record
     from connserver.plugin.requirements import Requirements, requirements_of
 
-    libraries = [each for _, each in Requirements([config.file.parent]).named]
+    libraries = [str(each) for _, each in Requirements([config.file.parent]).named if not each.url]
     names = {canonicalize_name(each.name) for _, each in requirements_of(config).named}
     with suppress(OSError, msgspec.DecodeError):
         record = msgspec.json.decode((config.file.parent.parent / RECORD).read_bytes(), type=Record)
-        for line in (line for lines in record.requirements.values() for line in lines):
-            with suppress(ValueError):  # an option or a path
-                former = Requirement(line.partition(" --")[0])
-                if (name := canonicalize_name(former.name)) not in names:
-                    names.add(name)
-                    libraries.append(former)
-    return "".join(f"{each}\n" for each in libraries if not each.url)
+        for digest, lines in record.requirements.items():
+            # With an option such as --index-url, the bare name could install a stranger's package.
+            with suppress(ValueError):
+                for former in [Requirement(line.partition(" --")[0]) for line in lines]:
+                    if (name := canonicalize_name(former.name)) not in names and not former.url:
+                        names.add(name)
+                        libraries.append(f"{former}{FOR_VERSION}{digest}")
+    return "".join(f"{line}\n" for line in libraries)
 
 
 def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gzip
+import signal
 import tarfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -28,7 +29,7 @@ from connserver.admin.deploy.layout import (
     Manifest,
     Reply,
 )
-from connserver.admin.deploy.order import Facts, Step, decide, describe, needs_stop
+from connserver.admin.deploy.order import Action, Facts, Step, decide, describe, needs_stop
 from connserver.admin.deploy.plan import Plan
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import script
@@ -143,9 +144,10 @@ def _update_several(prepared: Sequence[Prepared], progress: Progress) -> bool:
             each.discard()
         raise
     except KeyboardInterrupt:
-        stopped = ", and the game may be STOPPED" if stops_game(prepared) else ""
-        progress.say(f"The update is incomplete{stopped}. Deploy again to complete it.")
+        progress.say("The update is incomplete. Deploy again to complete it.")
         raise
+    finally:
+        machines.allow_interruption()
     results = [machines.run(machine, "conclude") for machine in range(len(prepared))]
     return all(msgspec.json.decode(result, type=bool) for result in results)
 
@@ -156,9 +158,18 @@ class _RemoteMachines:
     def __init__(self, prepared: Sequence[Prepared]) -> None:
         self.names: Sequence[str] = [each.server.destination for each in prepared]
         self._prepared = prepared
+        self._on_interrupt = signal.getsignal(signal.SIGINT)
+
+    def allow_interruption(self) -> None:
+        signal.signal(signal.SIGINT, self._on_interrupt)
 
     def perform(self, step: Step) -> None:
+        # `ssh` inherits that the signal is ignored; a handler would not protect it.
+        if step.action is Action.STOP and signal.signal(signal.SIGINT, signal.SIG_IGN) != signal.SIG_IGN:
+            self._prepared[0].progress.say("Ctrl-C is ignored until the game has started again.")
         self.run(step.machine, "step", msgspec.json.encode(step).decode())
+        if step.action is Action.AWAIT:
+            self.allow_interruption()
 
     def observe(self, machine: int) -> Observation:
         return msgspec.json.decode(self.run(machine, "observe"), type=Observation)

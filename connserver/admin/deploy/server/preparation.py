@@ -14,7 +14,10 @@ from connserver import system
 from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
-from connserver.admin.deploy.server.former_libraries import install_former_libraries
+from connserver.admin.deploy.server.former_libraries import (
+    install_former_libraries,
+    remember_backup_libraries,
+)
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.steps import begin_update, service_of
@@ -38,6 +41,7 @@ def prepare(game: GameDirectory) -> Facts | None:
             shutil.rmtree(other, ignore_errors=True)
     game.stage()
     with_cluster_nodes(game)
+    remember_backup_libraries(game)
     unit = service_of(game)
     remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)

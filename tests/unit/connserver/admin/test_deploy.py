@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import signal
 import zipfile
 from hashlib import sha256
 from importlib import metadata
@@ -20,6 +21,7 @@ from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import Manifest
+from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
@@ -184,6 +186,23 @@ def test_the_locks_have_all_that_a_server_needs():
     locked = locked_versions()
     for each in (each for each in needed if applies(each, ["world", "providers"])):
         assert locked[canonicalize_name(each.name)] in each.specifier
+
+
+def test_several_machines_cannot_be_interrupted_while_they_are_stopped():
+    protected = set()
+
+    def run(stage, *arguments, prefix):
+        if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+            protected.add(msgspec.json.decode(arguments[0])[0])
+        return "true"
+
+    machine = Mock(facts=Facts(old_runs_in_new=False, new_runs_in_old=False), run=run)
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert upload.activate([machine] * 3, Mock())
+    finally:
+        signal.signal(signal.SIGINT, inherited)
+    assert protected == {"stop", "start", "await"}
 
 
 def test_a_closed_pipe_on_windows_is_not_blamed_on_the_files():
