@@ -35,6 +35,8 @@ from gossip.routing.table import READY
 SILENCE_S = 60.0
 STOPPED_S = 300.0
 """The wait for a holder that has shut down gracefully, so that a slow reboot does not cost the history."""
+REMOVED_S: Final = 5.0
+"""The wait for a holder that the operator has given up. A restarted node needs it to receive all reports."""
 NOTICE_S: Final = 3_600
 """How long an alert reports the loss of the history."""
 
@@ -148,8 +150,8 @@ class ArchiveChoice:
 
     def _patience_s(self, cluster: ClusterState) -> float:
         holder = self.current.node
-        if holder in cluster.leaving and cluster.states.get(holder) == "dead":
-            return 0.0
+        if holder not in cluster.states or (holder in cluster.leaving and cluster.states[holder] == "dead"):
+            return REMOVED_S
         may_return = cluster.states.get(holder) == "stopped" and holder not in cluster.leaving
         is_urgent = any(row.full for record in cluster.alive.values() for row in record.positions)
         return STOPPED_S if may_return and self._started.has_history and not is_urgent else SILENCE_S

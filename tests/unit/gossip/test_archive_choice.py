@@ -137,3 +137,10 @@ def test_time_in_a_minority_does_not_count_as_silence(mesh):
     healed_at = mesh.now
     mesh.until(lambda: mesh.holders["n2"] == "n2")
     assert mesh.now - healed_at >= SILENCE_S
+
+
+def test_a_holder_that_was_replaced_is_not_awaited(mesh, monkeypatch):
+    monkeypatch.setattr(archive_choice, "SILENCE_S", 600.0)
+    mesh.kill("n1")
+    mesh.propose(settings("n2", "n3", "n4"))
+    assert mesh.until_holder("n2").source is None
