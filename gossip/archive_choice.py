@@ -15,6 +15,7 @@ database is given up while a group needs it to load.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from math import inf
@@ -37,6 +38,8 @@ STOPPED_S = 300.0
 """The wait for a holder that has shut down gracefully, so that a slow reboot does not cost the history."""
 REMOVED_S: Final = 5.0
 """The wait for a holder that the operator has given up. A restarted node needs it to receive all reports."""
+DISK_ERRORS: Final = re.compile(r"SQLSTATE (53100|58030|XX001|XX002)")
+"""A full, failing or corrupted disk. Writes fail with these while the server still answers."""
 NOTICE_S: Final = 3_600
 """How long an alert reports the loss of the history."""
 
@@ -142,10 +145,9 @@ class ArchiveChoice:
 
     def _is_working(self, cluster: ClusterState) -> bool:
         """Whether any node can use the database. A firewall that blocks the others would do so anywhere."""
-        if _has_alert(cluster, self.current.node, "disk-low"):  # on a full disk, only writes fail
-            workers = (row for record in cluster.alive.values() for row in record.workers)
-            if any(row.state == "serving" and "SQLSTATE 53100" in row.storage_error for row in workers):
-                return False
+        workers = (row for record in cluster.alive.values() for row in record.workers)
+        if any(row.state == "serving" and DISK_ERRORS.search(row.storage_error) for row in workers):
+            return False
         return any(cluster.reaches(name, self.current) for name in cluster.alive)
 
     def _patience_s(self, cluster: ClusterState) -> float:

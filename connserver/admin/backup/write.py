@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -33,6 +34,10 @@ STATUS_DELAY_S: Final = 1.0
 """The time within which every node learns the current commit position of all groups."""
 ARCHIVE_TIMEOUT_S: Final = 15.0
 """Limits each of the two waits for earlier changes to reach PostgreSQL."""
+REPLACE_DAMAGED: Final = (
+    "The database is damaged. Keep the cluster running, because its workers have all game data, and see "
+    '"Replacing the database" in the manual'
+)
 IS_REFILLING: Final = "SELECT complete = 0 AND (SELECT max(exact) FROM partition_groups) > 0 FROM cluster"
 
 
@@ -306,7 +311,8 @@ def dump_database(
             except subprocess.TimeoutExpired:
                 on_progress(os.fstat(stream.fileno()).st_size)
     if process.returncode:
-        raise ClusterError(f"pg_dump failed: {errors.strip()}")
+        remedy = f"\n{REPLACE_DAMAGED}" if re.search("invalid page|could not read block", errors) else ""
+        raise ClusterError(f"pg_dump failed: {errors.strip()}{remedy}")
 
 
 @contextmanager

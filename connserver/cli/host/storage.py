@@ -43,8 +43,8 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
     nodes restart one at a time. If the current database is lost, the workers refill the new one. The move
     continues if you interrupt the command.
 
-    To replace a broken embedded database with a new embedded one instead, run `cs-cluster down`, move
-    `storage/` out of the cluster's state directory, and start the cluster again.
+    To replace a broken embedded database with a new embedded one instead, move `storage/` out of the
+    cluster's state directory while the cluster runs.
 
     \b
     Examples:

@@ -1,5 +1,7 @@
 """The nodes agree on the machine that runs the embedded PostgreSQL."""
 
+from functools import partial
+
 import pytest
 
 from connserver.cluster.messages import ArchiveReplacement
@@ -100,6 +102,13 @@ def test_the_errors_of_a_crash_loop_are_no_progress(mesh):
         mesh.pid, mesh.progress = pid, f"process {pid - 1} has crashed"
         mesh.pass_time(SILENCE_S / 2)
     assert mesh.holders["n2"] == "n2"
+
+
+@pytest.mark.parametrize(("code", "holder"), [("53100", "n2"), ("XX001", "n2"), ("55P03", "n1")])
+def test_failing_writes_move_the_archive_only_if_its_disk_is_the_cause(mesh, code, holder):
+    mesh.report = partial(mesh.report, storage_error=f"failed (SQLSTATE {code})")
+    mesh.pass_time(1.75 * SILENCE_S)
+    assert mesh.holders["n3"] == holder
 
 
 def test_a_reboot_gets_more_time_and_an_alert(mesh):
