@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import socket
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Final
 
@@ -24,7 +25,13 @@ from connserver.storage.embedded import DATA_FOLDER, EmbeddedPostgres
 from connserver.storage.generations import begin_generation, set_aside, stored_generation
 from connserver.storage.lock import StateLock
 from connserver.storage.replacement import stored_replacement
-from connserver.supervisor.storage_loop import RETRY_S, STOP_TIMEOUT_S, StorageProcess, check_database
+from connserver.supervisor.storage_loop import (
+    CHECK_INTERVAL_S,
+    RETRY_S,
+    STOP_TIMEOUT_S,
+    StorageProcess,
+    check_database,
+)
 from connserver.util.files import make_directory
 from connserver.util.resolver import RESOLVER
 
@@ -35,6 +42,9 @@ COPY_ATTEMPTS: Final = 10
 MAX_FAILURES: Final = 6
 """After these failed checks, the holder restarts its hung server. That precedes a failover, and keeps the
 history."""
+COUNT_DAMAGE: Final = "SELECT sum(checksum_failures)::int FROM pg_stat_database"
+DAMAGED_PAUSE_S: Final = 120.0
+"""How long a damaged database stays stopped, so that another machine takes over if one can."""
 REFRESH_INTERVAL_S: Final = 2.0
 
 log = telemetry.get_logger(__name__)
@@ -65,15 +75,40 @@ class SharedStorageProcess(StorageProcess):
         if server.has_data and (archive.node != node or stored < archive.rank):
             folder = set_aside(server.state, self._options.config.cluster.name)
             log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
-        if archive.node == node:
-            await self._hold(server, credentials)
-            watches = [
-                self._watch(server.dsn, archive.description, MAX_FAILURES),
-                self._wait_for_exit(server),
-            ]
-        else:
-            watches = [self._watch(server.dsn, archive.description)]
-        await asyncio.gather(self._refresh(server, credentials), *watches)
+        if archive.node != node:
+            await _until_first(
+                self._refresh(server, credentials), self._watch(server.dsn, archive.description)
+            )
+            return
+        await self._hold(server, credentials)
+        await _until_first(
+            self._refresh(server, credentials),
+            self._watch(server.dsn, archive.description, MAX_FAILURES),
+            self._wait_for_exit(server),
+            self._wait_for_damage(server),
+        )
+        # The workers still have what the database has lost, but only until the cluster stops.
+        log.error("storage.damaged")
+        server.stop(STOP_TIMEOUT_S)
+        reason = f"the database in {server.state} has a damaged page; check this machine's disk"
+        self._lifeline.waiting(reason, DatabaseUnreachable.code)
+        await self._pause(DAMAGED_PAUSE_S)
+        raise StorageError(reason)
+
+    async def _wait_for_damage(self, server: EmbeddedPostgres) -> None:
+        """Return when any session, such as that of a backup, has read a page with a wrong checksum."""
+        from connserver.storage.connection import Bounds, connect, storage_errors
+
+        counts: set[int] = set()
+
+        def count() -> None:
+            with connect(server.dsn, "supervisor", Bounds()) as connection, storage_errors(server.dsn):
+                counts.update(total for (total,) in connection.execute(COUNT_DAMAGE))
+
+        while len(counts) < 2:
+            with suppress(StorageError):  # `_watch` reports it
+                await self._run_in_thread(count)
+            await self._pause(CHECK_INTERVAL_S)
 
     async def _hold(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
         """Start the server of the current generation. Without a copy, the workers fill its database."""
@@ -166,3 +201,13 @@ class SharedStorageProcess(StorageProcess):
         config = self._options.config
         assert config.cluster_secret_file is not None
         return network.Credentials(server.sockets, config.cluster_secret_file, config.cluster.name, rank)
+
+
+async def _until_first(*watches: Awaitable[None]) -> None:
+    """Run these until one returns or raises."""
+    done, pending = await asyncio.wait(
+        map(asyncio.ensure_future, watches), return_when=asyncio.FIRST_COMPLETED
+    )
+    for task in pending:
+        task.cancel()
+    await asyncio.gather(*done)

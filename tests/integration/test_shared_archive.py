@@ -8,8 +8,11 @@ import signal
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import psycopg
 import pytest
 
+from connserver.storage.connection import Bounds, connect
+from connserver.storage.embedded import DATA_FOLDER, embedded_dsn
 from tests.failures.database import Database
 from tests.support.cluster import PATIENT, new_cluster, wait_for
 from tests.support.counting import alerts, play, succeed
@@ -102,3 +105,19 @@ def test_a_hung_server_is_restarted_before_a_failover_would_cost_the_history(mac
     os.kill(int(pid_file.read_text().split()[0]), signal.SIGSTOP)
     wait_for("the restart", lambda: n1.named().get("storage", before) != before, 30)
     assert history_rows(n2) == rows
+
+
+def test_a_damaged_page_leads_to_a_failover(machines):
+    n1, n2, _ = machines
+    storage = n1.folder / "state/test/storage"
+    with connect(embedded_dsn(storage), "test", Bounds()) as connection:
+        connection.execute("CREATE TABLE probe (number int)")
+        ((file,),) = connection.execute("SELECT pg_relation_filepath('probe')")
+        page = bytearray((storage / DATA_FOLDER / file).with_name("1259").read_bytes()[:8192])
+        page[-1] ^= 1  # a page of pg_class, with a wrong checksum
+        (storage / DATA_FOLDER / file).write_bytes(page)
+        with pytest.raises(psycopg.errors.DataCorrupted):
+            connection.execute("SELECT FROM probe")
+    wait_for("the failover", lambda: n2.status()["storage"]["node"] == "n2", 40)
+    assert not history_rows(n2) and play(n1) == {3}
+    assert [*storage.glob("replaced-*")]
