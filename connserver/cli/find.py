@@ -48,6 +48,8 @@ def load(
     file: str | None = None,
     developer: Developer | None = None,
     text: str | None = None,
+    *,
+    recalls_node: bool = True,
 ) -> ClusterConfig:
     """Load the configuration that the flags and environment select. Raises ConfigError with all its faults.
 
@@ -61,7 +63,10 @@ def load(
         path = options["cluster"] = str(_only_service_file(context.find_root(), path))
     state_dir = options["state_dir"]
     flags = Overrides(
-        node=options["node"], state_dir=Path(state_dir) if state_dir else None, developer=developer
+        node=options["node"],
+        state_dir=Path(state_dir) if state_dir else None,
+        developer=developer,
+        recalls_node=recalls_node,
     )
     return load_cluster(Path(path), flags=flags, text=text)
 

@@ -5,8 +5,10 @@ Invariant: either there is no fault at all, or all of them are reported together
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -34,6 +36,8 @@ from connserver.util.text_file import decode_text, parse_dsn
 
 SECRET_FILE: Final = "cluster.secret"
 """The default file, beside cluster.toml, for the secret that the cluster's machines share."""
+HOST_SETTINGS_FILE: Final = "settings.json"
+"""The file in the cluster's state directory in which the supervisor records what it runs."""
 JWKS_ALGORITHMS: Final = ("RS256", "ES256")
 """The default with `jwks`. These are what identity providers sign with."""
 FILE_BYTES: Final = 1 << 20
@@ -109,6 +113,8 @@ def load_cluster(
         config = _with_local(config, sources, environ)
         if flags is not None and flags.developer is not None:
             config = for_developer(config, flags.developer)
+        elif flags is None or flags.recalls_node:
+            config = _with_last_node(config)
         if "partition_groups" not in (document.values or {}).get("cluster", {}) and "nodes" not in faulty:
             number = groups_without_setting(config)
             config = replace(config, cluster=replace(config.cluster, partition_groups=number))
@@ -279,6 +285,21 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
             replaced=tuple((key, shared) for key, shared, own in replaced if own is not None),
         ),
     )
+
+
+def _with_last_node(config: ClusterConfig) -> ClusterConfig:
+    """Select the node that this host's supervisor runs or ran last, unless a setting selects one.
+
+    Otherwise commands would take all nodes for local on a machine that `up` identifies by its address.
+    """
+    if config.local.node is not None or is_one_machine(config.nodes):
+        return config
+    file = config.local.state_dir / config.cluster.name / HOST_SETTINGS_FILE
+    with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
+        (text,) = json.loads(system.read_file(file))["nodes"].values()
+        if (name := json.loads(text)["local"]["node"]) in (node.name for node in config.nodes):
+            return replace(config, local=replace(config.local, node=name))
+    return config
 
 
 def _cluster_secret_file(config: ClusterConfig, secrets: SecretFiles, state_dir: Path) -> Path | None:

@@ -47,6 +47,8 @@ class Overrides:
     log_level: str | None = None
     log_format: str | None = None
     developer: Developer | None = None
+    recalls_node: bool = True
+    """Whether the node defaults to the one that this host ran last."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

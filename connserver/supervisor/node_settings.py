@@ -22,6 +22,7 @@ from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.release import release
 from connserver.config.active_settings import begin, store_settings, stored_settings
 from connserver.config.checks import is_one_machine, lacks_secret
+from connserver.config.load import HOST_SETTINGS_FILE
 from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
@@ -33,7 +34,7 @@ from connserver.util.text_file import parse_dsn
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
-FILE: Final = "settings.json"
+FILE: Final = HOST_SETTINGS_FILE
 
 log = telemetry.get_logger(__name__)
 

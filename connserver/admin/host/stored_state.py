@@ -40,7 +40,7 @@ def state_problem(config: ClusterConfig) -> Finding:
         refuse_renamed_node(config, folder)
     except ClusterError as error:
         return Finding(str(error))
-    placement = _placement(folder)
+    placement = _placement(config)
     names = [node.name for node in config.nodes] + _known_nodes(config, folder)
     if placement is None:
         return Finding()
@@ -126,7 +126,7 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
             f"{where} has game data with partition_groups = {stored['partition_groups']}; cluster.toml has "
             f"{groups}: restore the original number, which cannot change after the first start"
         )
-    placement, owner = _placement(config.local.state_dir / name), stored.get("id")
+    placement, owner = _placement(config), stored.get("id")
     if owner is None or (placement and placement.cluster_id == owner):
         return Finding()
     text = f"{where} has game data with a different cluster id ({owner})"
@@ -141,7 +141,7 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
 
 def stored_cluster_id(config: ClusterConfig) -> str:
     """Return the id of the cluster that this host belongs to, or "" if it has none yet."""
-    placement = _placement(config.local.state_dir / config.cluster.name)
+    placement = _placement(config)
     return placement.cluster_id if placement else ""
 
 
@@ -149,7 +149,7 @@ def groups_on(config: ClusterConfig, node: str, groups: Collection[int]) -> list
     """Return those of `groups` that a node of this host holds, or would hold after the first start."""
     from gossip.placement.placement import compute
 
-    placement = _placement(config.local.state_dir / config.cluster.name)
+    placement = _placement(config)
     if placement is None and groups:
         any_id = "0" * 16  # it has no influence on the placement
         placement = compute(config.cluster.name, any_id, [each.name for each in config.nodes], len(groups))
@@ -164,11 +164,13 @@ def _known_nodes(config: ClusterConfig, folder: Path) -> list[str]:
     return [name for each in outdated for name in nodes_in(each.in_force.text)]
 
 
-def _placement(folder: Path) -> Placement | None:
+def _placement(config: ClusterConfig) -> Placement | None:
     """Return the first intact placement that a node of this host has stored, or None."""
     from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, stored_placement
 
-    for path in sorted(folder.glob("*/" + PLACEMENT_FILE)):
+    paths = (config.local.state_dir / config.cluster.name).glob("*/" + PLACEMENT_FILE)
+    current = {node.name for node in config.host_nodes}  # nodes that have left keep an outdated one
+    for path in sorted(paths, key=lambda path: (path.parent.name not in current, path)):
         try:
             return stored_placement(path.parent)
         except (DamagedFile, OSError):

@@ -90,7 +90,7 @@ def up_command(
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
     if backup is not None:
         extract_missing(context, backup, file, adapt=True, quiet=as_json)
-    config = load(context, file)
+    config = load(context, file, recalls_node=False)  # the disk may be a clone of another machine's
     RESOLVER.folder = Locations(config).names_dir
     config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))
     if report_fd is None:  # otherwise the `up --detach` that started this process has done it

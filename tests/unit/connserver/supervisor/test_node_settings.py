@@ -9,7 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from connserver.config import ClusterConfig, LocalConfig, Locations, NodeConfig, StorageConfig
+from connserver.admin.host.stored_state import state_problem
+from connserver.config import (
+    ClusterConfig,
+    LocalConfig,
+    Locations,
+    NodeConfig,
+    Overrides,
+    StorageConfig,
+    load_cluster,
+)
 from connserver.config.active_settings import store_settings, stored_settings
 from connserver.config.shared import shared_text
 from connserver.errors import ClusterError
@@ -117,6 +126,22 @@ def test_a_removed_node_does_not_start(tmp_path: Path) -> None:
         ClusterError, match=f"n3 was removed from the cluster.* move {re.escape(str(folder))} away"
     ):
         begin_with(host.old, host.locations)
+
+
+def test_commands_know_the_node_of_a_machine_that_once_ran_three(tmp_path: Path) -> None:
+    host = Host(tmp_path, "n1", ("10.0.0.1", "10.0.0.2", "10.0.0.3"))
+    for name in NODES:
+        (host.locations.node_dir(name) / "incarnation").touch()
+    NodeConfigs(host.locations, host.old).write()
+    text = "[cluster]\ninsecure_network = true\n[storage]\ndsn = 'host=db'\n"
+    text += "".join(f'[[nodes]]\nname = "n{number}"\nhost = "10.0.0.{number}"\n' for number in (1, 2, 4))
+
+    def load(text: str, **flags) -> ClusterConfig:
+        return load_cluster(tmp_path / "c.toml", flags=Overrides(state_dir=tmp_path, **flags), text=text)
+
+    assert not state_problem(load(text)).fault and load(text).local.node == "n1"
+    assert load(text, node="n2").local.node == "n2" and load(text, recalls_node=False).local.node is None
+    assert "cannot be renamed" in state_problem(load(text.replace("n1", "tokyo"))).fault
 
 
 def test_a_damaged_settings_file_is_ignored(host: Host) -> None:
