@@ -171,4 +171,5 @@ def _describe_state(observed: Mapping[int, Observation], names: Sequence[str]) -
     if upgraded := [name for name, each in serving.items() if each.has_new_environment]:
         text += ", in the new environment" + (f" on {listed(upgraded)}" if len(upgraded) < len(names) else "")
     missing = [name for name in names if name not in serving]
-    return [text, f"It does not answer on {listed(missing)}"] if missing else [text]
+    remedy = "If a machine is lost, deploy with an empty one in its place"
+    return [text, f"It does not answer on {listed(missing)}", remedy] if missing else [text]

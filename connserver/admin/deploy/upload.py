@@ -140,8 +140,7 @@ def _update_several(prepared: Sequence[Prepared], progress: Progress) -> bool:
     try:
         carry_out(decide(_facts(prepared)), machines, progress.say)
     except ClusterError:
-        for each in prepared:
-            each.discard()
+        machines.discard()
         raise
     except KeyboardInterrupt:
         progress.say("The update is incomplete. Deploy again to complete it.")
@@ -158,6 +157,8 @@ class _RemoteMachines:
     def __init__(self, prepared: Sequence[Prepared]) -> None:
         self.names: Sequence[str] = [each.server.destination for each in prepared]
         self._prepared = prepared
+        self._lost: set[int] = set()
+        """The machines that a recovery has given up, because each attempt would wait for a timeout."""
         self._on_interrupt = signal.getsignal(signal.SIGINT)
 
     def allow_interruption(self) -> None:
@@ -172,14 +173,23 @@ class _RemoteMachines:
             self.allow_interruption()
 
     def observe(self, machine: int) -> Observation:
-        return msgspec.json.decode(self.run(machine, "observe"), type=Observation)
+        if machine not in self._lost:
+            with suppress(ConnectionLost):
+                return msgspec.json.decode(self.run(machine, "observe"), type=Observation)
+        self._lost.add(machine)
+        raise ConnectionLost(f"{self.names[machine]} does not answer")
+
+    def discard(self) -> None:
+        for machine, each in enumerate(self._prepared):
+            if machine not in self._lost:
+                each.discard()
 
     def run(self, machine: int, stage: str, *arguments: str) -> str:
         prefix = f"{self.names[machine]}: "
         try:
             return self._prepared[machine].run(stage, *arguments, prefix=prefix)
         except ClusterError as error:
-            raise ClusterError(f"{prefix}{error}") from None
+            raise type(error)(f"{prefix}{error}") from None
 
 
 def _run_stage(

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
 
-from connserver.cluster.admin_api.status import UPGRADE_TURN, GroupStatus, ProcessStatus, Status
+from connserver.cluster.admin_api.status import UPGRADE_TURN, GroupStatus, NodeStatus, ProcessStatus, Status
 from connserver.cluster.states import GONE, AlertName
 from connserver.runtime.process import ENTRY_MODULES
 
@@ -111,8 +111,13 @@ def why_needed(status: Status, node: str) -> str:
     others = {name for group in groups for name in group.replicas} - {node}
     for peer in status.nodes:
         if peer.name in others and peer.state in GONE:
-            return f"node {peer.name} is {peer.state}; start it, or replace it"
+            return describe_absence(peer)
     return _stale_replica(groups, others)
+
+
+def describe_absence(node: NodeStatus) -> str:
+    """Name a node that is gone, with the remedy."""
+    return f"node {node.name} is {node.state}; start it, or replace it"
 
 
 def _stale_replica(groups: Iterable[GroupStatus], nodes: Collection[str]) -> str:

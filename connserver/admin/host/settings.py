@@ -17,6 +17,7 @@ from connserver.admin.host.readiness import (
     NO_ANSWER,
     POLL_INTERVAL_S,
     READY_TIMEOUT_S,
+    describe_absence,
     has_restarted,
     processes_of,
     why_not_ready,
@@ -31,6 +32,7 @@ from connserver.cluster.admin_api.topology import (
     ReportSettingsFile,
 )
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.states import GONE
 from connserver.config import is_one_machine
 from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
@@ -52,7 +54,9 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
 STALL_TIMEOUT_S: Final = 60.0
-"""How long to wait without progress while no node is restarting, for example because one is down."""
+"""How long to wait without progress while no node is restarting."""
+DEAD_TIMEOUT_S: Final = 15.0
+"""How long to wait for a dead node. It is short, because the caller may hold a lock that the repair needs."""
 CONTINUES: Final = (
     "The change remains in effect, and the rolling restart resumes automatically once that is fixed"
 )
@@ -251,8 +255,22 @@ def _observe_restarts(
                     remaining.remove(node)
                     say(f"{node}: restarted with the new settings, after {now - restarted_at[node]:.1f} s")
                 waiting_for = waiting_for or reason
-        timeout_s = READY_TIMEOUT_S if restarted_at.keys() & remaining else STALL_TIMEOUT_S
-        yield Waiting(waiting_for, timeout_s, progress=(len(restarted_at), len(remaining)))
+        waiting = _waiting(snapshot, waiting_for, remaining, restarted_at.keys() & remaining)
+        yield waiting._replace(progress=(len(restarted_at), len(remaining)))
+
+
+def _waiting(snapshot: Snapshot | None, reason: str, remaining: list[str], restarting: set[str]) -> Waiting:
+    """Allow time for loading the game data only to a restarting node that still answers."""
+    gone = [node for node in snapshot.status.nodes if node.state in GONE] if snapshot else []
+    if restarting - {node.name for node in gone}:
+        return Waiting(reason, READY_TIMEOUT_S)
+    for node in gone:
+        problem = describe_absence(node)
+        if node.state == "dead" and (
+            problem in reason or node.name in restarting or remaining == [node.name]
+        ):
+            return Waiting(reason if problem in reason else problem, DEAD_TIMEOUT_S)
+    return Waiting(reason, STALL_TIMEOUT_S)
 
 
 def _try_snapshot(admin: Admin) -> Snapshot | None:

@@ -10,12 +10,13 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from connserver.admin.deploy import execution, machines
+from connserver.admin.deploy import execution, machines, upload
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy.cluster_settings import settings_digest, with_cluster_settings
 from connserver.admin.deploy.domain import Domain
+from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server import outcome
-from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import MARKER, survey
 from connserver.admin.operations import ignore
 from connserver.cluster.states import CERTIFICATES
@@ -203,3 +204,14 @@ def test_ssh_notices_a_dead_connection_and_passes_on_why_a_login_is_refused(monk
     with pytest.raises(ClusterError, match='login as the user "admin"'):
         survey(Server("root@server"), "vale")
     assert "-oServerAliveInterval=15" in start.call_args.args[0]
+
+
+def test_a_recovery_waits_for_a_lost_machine_only_once_and_names_the_remedy():
+    prepared = [Mock(facts=Facts(machines=3), server=Server(name)) for name in "abc"]
+    for each in prepared:
+        each.run.return_value = '{"is_serving": true}'
+    (lost := prepared[2]).run.side_effect = ConnectionLost("timeout")
+    with pytest.raises(ClusterError, match=r"does not answer on c\. .* an empty one in its place"):
+        upload.activate(prepared, Mock())
+    assert [call.args[0] for call in lost.run.call_args_list] == ["step", "observe"]
+    assert [each.discard.called for each in prepared] == [True, True, False]

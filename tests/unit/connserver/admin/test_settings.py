@@ -24,7 +24,7 @@ from connserver.config.shared import digest_of, shared_text
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import write_settings
 from tests.support.admin import FakeAdmin, VirtualClock
-from tests.support.status import cluster_status, group_status, process_status, replica_status
+from tests.support.status import cluster_status, group_status, node_status, process_status, replica_status
 
 NODES = ("n1", "n2", "n3")
 OLD = ClusterConfig(nodes=tuple(NodeConfig(name=name) for name in NODES))
@@ -50,6 +50,7 @@ class FakeCluster(FakeAdmin):
             for name in NODES
         }
         self.outdated: list[str] = []
+        self.states = dict.fromkeys(NODES, "alive")
         self.on_restart: Callable[[str], None] = lambda node: None
 
     def write(self, folder: Path, settings: Mapping[str, ClusterConfig]) -> None:
@@ -78,6 +79,7 @@ class FakeCluster(FakeAdmin):
             self.on_restart(node)
         members = [replica_status(name, ready=self.workers[name]["state"] == "ready") for name in NODES]
         return cluster_status(
+            nodes=[node_status(*each) for each in self.states.items()],
             processes=[process_status(f"w-{name}-0", node=name, **row) for name, row in self.workers.items()],
             groups=[group_status(0, members=members)],
         )
@@ -139,6 +141,16 @@ def test_a_node_that_cannot_restart_says_why(cluster: FakeCluster) -> None:
         ClusterError, match=r"n2 waits: node n1 is dead.*rolling restart resumes automatically once"
     ):
         change(cluster, NEW)
+
+
+def test_a_node_that_dies_during_its_restart_soon_ends_the_wait(cluster: FakeCluster) -> None:
+    def die(node: str) -> None:
+        cluster.workers[node]["state"], cluster.states[node] = "starting", "dead"
+
+    cluster.on_restart, started = die, cluster.clock.monotonic()
+    with pytest.raises(ClusterError, match="node n1 is dead; start it, or replace it"):
+        change(cluster, NEW)
+    assert cluster.clock.monotonic() - started < settings.STALL_TIMEOUT_S
 
 
 def test_a_superseded_change_is_an_error(cluster: FakeCluster) -> None:
