@@ -175,7 +175,7 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
     if config.local.open_login:
         return config
     folders = {node.name: locations.node_dir(node.name) for node in config.host_nodes}
-    if removed := _removal_message([*folders.values()]):
+    if removed := removal_notice(config):
         raise ClusterError(removed)
     stored = {name: stored_settings(folder) for name, folder in folders.items()}
     known_nodes = {name for node in stored.values() for name in nodes_in(node.in_force.text)}
@@ -193,6 +193,12 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
         return config
     active = with_shared(config, text)
     return config if any(has_moved(active.node(name), config.node(name)) for name in folders) else active
+
+
+def removal_notice(config: ClusterConfig) -> str:
+    """Return a message if this host cannot start because it was removed from the cluster, else ""."""
+    folder = config.local.state_dir / config.cluster.name
+    return _removal_message([folder / node.name for node in config.host_nodes])
 
 
 def _removal_message(folders: Sequence[Path]) -> str:

@@ -78,7 +78,11 @@ RestrictSUIDSGID=yes
 
 def install(config: ClusterConfig, account: str | None, say: Callable[[str], None]) -> None:
     """Write the unit and restart the service. `account` runs it; None installs a user service."""
+    from connserver.supervisor.node_settings import removal_notice
+
     _refuse_variables()
+    if notice := removal_notice(config):  # its start would seem to succeed
+        raise ClusterError(notice)
     for_user = account is None
     text = unit(config, account)
     file = unit_file(config, for_user=for_user)

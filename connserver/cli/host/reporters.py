@@ -133,6 +133,11 @@ class ServiceReporter(Reporter):
         left = sum(bool(record.pid) for record in records if record.role != "supervisor")
         self._notify("STOPPING=1", f"STATUS=stopping: {left} processes left")
 
+    def retire(self, reason: str) -> None:
+        """Prepare to exit for good. systemd restarts a service that exits before it was ready."""
+        self._notify("READY=1", f"STATUS={reason}")
+        echo(f"{reason}. `cs-cluster service remove` deletes this service.")
+
     def _notify(self, *lines: str) -> None:
         text = "\n".join(line.replace("\n", " ") for line in lines)
         with contextlib.suppress(OSError):  # systemd is being restarted, for example

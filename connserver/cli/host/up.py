@@ -6,6 +6,7 @@ import os
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -26,10 +27,14 @@ from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.admin_api.base import to_document
 from connserver.config import ClusterConfig, Locations, node_of_this_machine
-from connserver.errors import ConfigError, ConnServerError
+from connserver.errors import ClusterError, ConfigError, ConnServerError
 from connserver.protocol.records import asdict
+from connserver.supervisor.node_settings import removal_notice
 from connserver.util.accounts import name_of
 from connserver.util.resolver import RESOLVER
+
+if TYPE_CHECKING:
+    from connserver.admin.host.supervision import Companion
 
 
 @click.command("up")
@@ -110,7 +115,7 @@ def up_command(
         return _start_in_background(config, as_json=as_json)
     if report_fd is None:
         if NOTIFY_SOCKET in os.environ:
-            return run_supervisor(config, ServiceReporter(config), companion)
+            return _run_service(config, companion)
         return run_supervisor(config, TerminalReporter(config, as_json=as_json), companion)
     reporter = PipeReporter(system.import_descriptor(report_fd))
     try:
@@ -118,6 +123,18 @@ def up_command(
     except ConnServerError as error:
         reporter.end(str(error))  # ignored if `end` was called before
         raise
+
+
+def _run_service(config: ClusterConfig, companion: Companion | None) -> int:
+    """A removed node exits with status 0, because systemd would restart it for ever after a failure."""
+    reporter = ServiceReporter(config)
+    try:
+        return run_supervisor(config, reporter, companion)
+    except ClusterError:
+        if not (notice := removal_notice(config)):
+            raise
+        reporter.retire(notice)
+        return 0
 
 
 def _check_start(config: ClusterConfig, *, yes: bool) -> None:

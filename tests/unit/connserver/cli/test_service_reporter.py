@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import socket
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from connserver.admin.host import service
 from connserver.admin.host.blockers import StartupBlockers
+from connserver.cli.host import up
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter
 from connserver.cluster.messages import ProcessRecord
-from connserver.config import ClusterConfig
+from connserver.config import ClusterConfig, LocalConfig, Locations
+from connserver.config.active_settings import NodeSettings, store_settings
+from connserver.config.shared import shared_text
+from connserver.errors import ClusterError
 
 pytestmark = pytest.mark.linux("services use systemd")
 
@@ -31,3 +37,14 @@ def test_a_host_that_waits_for_others_has_started(tmp_path: Path, monkeypatch: p
         assert manager.recv(4096) == b"READY=1"
         reporter.starting(rows)
         assert manager.recv(4096) == b"STATUS=waits: n2, n3 must run; w-n1-0: no primary\nWATCHDOG=1"
+
+
+def test_systemd_does_not_restart_a_removed_node(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    config = ClusterConfig(local=LocalConfig(state_dir=tmp_path))
+    store_settings(Locations(config).node_dir("n1"), NodeSettings(file=shared_text(config), is_removed=True))
+    monkeypatch.setenv(NOTIFY_SOCKET, str(tmp_path / "notify"))
+    monkeypatch.setattr(ServiceReporter, "_notify", notify := Mock())
+    assert up._run_service(config, None) == 0 and "READY=1" in notify.call_args.args
+    monkeypatch.setattr(service, "unit_file", Mock(side_effect=AssertionError))
+    with pytest.raises(ClusterError, match="n1 was removed"):
+        service.install(config, None, print)
