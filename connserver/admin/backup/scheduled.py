@@ -26,6 +26,7 @@ from connserver.admin.backup.verify import BackupContents, verify_backup
 from connserver.admin.backup.write import write_backup
 from connserver.admin.client import Admin
 from connserver.admin.copies import is_copy
+from connserver.admin.following import call_across_restart
 from connserver.admin.host.stored_state import stored_cluster_id
 from connserver.admin.roles import OPERATOR, Operator
 from connserver.cluster.admin_api.status import GetStatus
@@ -45,6 +46,7 @@ SPARE_BYTES: Final = 256 << 20
 MAX_STALL_HOURS: Final = 3
 COPY_WAIT_S: Final = 1_800
 """How long after its own backup a machine waits for the copy of another."""
+NOT_TAKEN: Final = "The scheduled backup has failed"
 SCHEDULE: Final = Operator("schedule", OPERATOR)
 """The operator that the audit log records for scheduled backups."""
 
@@ -92,7 +94,7 @@ class BackupJob:
         is_waiting = self._failures and 0 <= now - self._failed_at < RETRY_S.delay(self._failures)
         if (is_waiting and not retry_now) or not (series := self._series()):
             return
-        failure = "The scheduled backup has failed"
+        failure = NOT_TAKEN
         if retry_now:
             self._verified = self._copied = ""
         try:
@@ -174,6 +176,8 @@ class BackupJob:
 
     def _write_and_verify(self, file: Path) -> None:
         with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
+            with suppress(ClusterError):  # new settings restart this process together with its node
+                call_across_restart(admin, GetStatus())
             # The backup may be the first, or much larger than the previous one.
             write_backup(admin, str(file), progress=_Unattended(lambda: self._require_space(0)))
         contents = self._verify(file)

@@ -10,26 +10,24 @@ from typing import Final
 
 import msgspec
 
-from connserver.admin.backup.write import refuse_refill, wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.deploy.cluster_settings import with_cluster_settings
 from connserver.admin.deploy.layout import SETTINGS, JoinOrder
 from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.outcome import await_archive
 from connserver.admin.deploy.server.steps import start_service
-from connserver.admin.host.database import existing_database, require_current
 from connserver.admin.host.service import ACCOUNT
 from connserver.admin.joining.join import join_cluster
 from connserver.admin.joining.token import Token
 from connserver.admin.nodes.changes import Callbacks, wait_for_node
 from connserver.admin.operations import ignore
-from connserver.admin.polling import retry
 from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, is_one_machine, load_cluster
 from connserver.config.active_settings import FILE, InForce, stored_settings
 from connserver.config.load import host_cluster_dir
 from connserver.config.shared import with_shared
-from connserver.errors import ClusterError, StorageError
+from connserver.errors import ClusterError
 from connserver.util.files import replacing
 from connserver.util.text_file import decode_text
 
@@ -75,25 +73,9 @@ def join(game: GameDirectory, arguments: Sequence[str]) -> str:
     with Admin(config, Locations(config), lazy=True) as admin:
         wait_for_node(admin, joined.name, joined.address, joined.replaces, callbacks)
         if config.shares_embedded:
-            _await_archive(admin)
+            await_archive(admin, ARCHIVE_TIMEOUT_S)  # the backups in the next steps need it
     print(f"{order.host} has joined as node {joined.name}")
     return joined.name
-
-
-def _await_archive(admin: Admin) -> None:
-    """A replaced machine may have had the archive, which the backups in the next steps need."""
-
-    def require_archive() -> None:
-        require_current(admin)
-        with existing_database(admin.config) as dsn:
-            wait_until_archived(admin, dsn)
-            refuse_refill(dsn)
-
-    print("Waiting for the archive; if it was on a lost machine, that takes a minute or more")
-    try:
-        retry(admin.clock, require_archive, (ClusterError, StorageError), ARCHIVE_TIMEOUT_S, every_s=2)
-    except (ClusterError, StorageError) as error:
-        print(f"  Continuing without it: {error}")
 
 
 STAGES: Final[dict[str, Callable[[GameDirectory, Sequence[str]], str]]] = {"join": join}

@@ -9,18 +9,20 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from connserver.admin.backup.scheduled import NOT_TAKEN
+from connserver.admin.backup.write import refuse_refill, wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.copies import copy_notice
 from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.host.database import existing_database, require_current
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.service import unit_name
-from connserver.admin.polling import attempts
+from connserver.admin.polling import attempts, retry
 from connserver.cluster.admin_api.status import ProcessStatus
 from connserver.cluster.states import BACKUP, CERTIFICATES, CHECKING, ProcessStateName
 from connserver.config import ClusterConfig, Locations, load_cluster
-from connserver.errors import ClusterError, ConnServerError
-from connserver.supervisor.node_settings import read_settings
+from connserver.errors import ClusterError, ConnServerError, StorageError
 
 JOBS: Final = {CERTIFICATES: "the certificate", BACKUP: "the backup"}
 SETTLED: Final = frozenset[ProcessStateName]({"ready", "failed"})
@@ -79,11 +81,12 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
     config = load_cluster(commands.directory / SETTINGS)
     if problems_before:
         _retry_jobs(config)
-    is_needed = {CERTIFICATES: config.obtains_certificate, BACKUP: config.backup.every_hours}
+    problems = []
     with Admin(config, Locations(config), lazy=True) as admin:
-        problems = [
-            _await_job(admin, role, problems_before.get(role, "")) for role in JOBS if is_needed[role]
-        ]
+        if config.obtains_certificate:
+            problems.append(_await_job(admin, CERTIFICATES, problems_before.get(CERTIFICATES, "")))
+        if config.backup.every_hours:
+            problems.append(_await_backup(admin, problems_before.get(BACKUP, "")))
     if is_first:  # the secrets of providers can be checked only now that the cluster runs
         faults = json.loads(commands.output("check", "--production", "--json", check=False))["faults"]
         problems += [f"{fault['message']} (on the server)" for fault in faults]
@@ -96,6 +99,34 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
     for problem in filter(None, problems):
         print(f"  {problem}")
     return False
+
+
+def _await_backup(admin: Admin, problem_before: str) -> str:
+    """Repeat a failed backup once, because it may have raced a restart or the archive's failover."""
+    problem = _await_job(admin, BACKUP, problem_before)
+    if not problem.startswith(NOT_TAKEN):
+        return problem
+    if admin.config.shares_embedded:
+        await_archive(admin, WAIT_S)
+    _retry_jobs(admin.config)
+    return _await_job(admin, BACKUP, problem)
+
+
+def await_archive(admin: Admin, timeout_s: float) -> None:
+    """Wait until the archive can be backed up. It may be restarting, or moving from a lost machine."""
+
+    def require_archive() -> None:
+        admin.disconnect()  # the node may have restarted
+        require_current(admin)
+        with existing_database(admin.config) as dsn:
+            wait_until_archived(admin, dsn)
+            refuse_refill(dsn)
+
+    print("Waiting for the archive; if it was on a lost machine, that takes a minute or more")
+    try:
+        retry(admin.clock, require_archive, (ClusterError, StorageError), timeout_s, every_s=2)
+    except (ClusterError, StorageError) as error:
+        print(f"  Continuing without it: {error}")
 
 
 def _await_job(
@@ -122,10 +153,9 @@ def _await_job(
 
 
 def _local_jobs(admin: Admin) -> list[ProcessStatus]:
-    """The first machine's settings do not name its node, so only its supervisor knows that."""
     if (status := try_status(admin)) is None:
         return []
-    nodes = read_settings(admin.locations.cluster_dir)
+    nodes = {node.name for node in admin.config.host_nodes}
     return [row for row in status.processes if row.role in JOBS and row.node in nodes]
 
 

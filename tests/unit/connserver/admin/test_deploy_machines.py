@@ -19,11 +19,13 @@ from connserver.admin.deploy.server import outcome
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import MARKER, survey
 from connserver.admin.operations import ignore
-from connserver.cluster.states import CERTIFICATES
-from connserver.config import ClusterConfig, NodeConfig
+from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.config import ClusterConfig, LocalConfig, NodeConfig
 from connserver.config.load import load_for_other_host
 from connserver.config.schema import HttpsConfig
 from connserver.errors import ClusterError
+from tests.support.admin import VirtualClock
+from tests.support.status import process_status
 
 SETTINGS = """\
 [cluster]
@@ -184,8 +186,9 @@ def test_the_nodes_and_the_dsn_belong_to_the_cluster(own, names):
 def test_the_first_machine_does_not_report_the_certificate_of_another(monkeypatch):
     rows = [Mock(role=CERTIFICATES, node=name) for name in ("n1", "n2")]
     monkeypatch.setattr(outcome, "try_status", lambda admin: Mock(processes=rows))
-    monkeypatch.setattr(outcome, "read_settings", lambda folder: {"n1": None})
-    config = ClusterConfig(nodes=tuple(NodeConfig(name=row.node) for row in rows))
+    config = ClusterConfig(
+        nodes=tuple(NodeConfig(name=row.node) for row in rows), local=LocalConfig(node="n1")
+    )
     assert outcome._local_jobs(Mock(config=config)) == rows[:1]
 
 
@@ -215,3 +218,16 @@ def test_a_recovery_waits_for_a_lost_machine_only_once_and_names_the_remedy():
         upload.activate(prepared, Mock())
     assert [call.args[0] for call in lost.run.call_args_list] == ["step", "observe"]
     assert [each.discard.called for each in prepared] == [True, True, False]
+
+
+@pytest.mark.parametrize("second", ["", f"{outcome.NOT_TAKEN}: the disk is full"])
+def test_a_failed_backup_is_repeated_once_the_archive_is_back(monkeypatch, second):
+    problems, wait = [f"{outcome.NOT_TAKEN}: the archive is moving"], Mock()
+
+    def jobs(admin):
+        return [process_status(BACKUP, role=BACKUP, endpoint="today", reason=problems[-1])]
+
+    monkeypatch.setattr(outcome, "_local_jobs", jobs)
+    monkeypatch.setattr(outcome, "await_archive", wait)
+    monkeypatch.setattr(outcome, "_retry_jobs", lambda config: wait.called and problems.append(second))
+    assert outcome._await_backup(Mock(clock=VirtualClock()), "") == second
