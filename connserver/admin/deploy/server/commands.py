@@ -28,7 +28,8 @@ class Commands:
         with self._start(words, stderr=subprocess.STDOUT, timeout_s=timeout_s) as process:
             assert process.stdout is not None
             for line in process.stdout:
-                if PLUGINS_STAY not in line and INSTALL_THEM not in line:  # a deployment changes them next
+                # These two warnings are about plugins and libraries that the deployment changes next.
+                if PLUGINS_STAY not in line and f"; {INSTALL_THEM}" not in line:
                     print(f"  {self._for_developer(line)}", end="")
         if process.returncode:
             raise ClusterError(
@@ -52,6 +53,7 @@ class Commands:
         """Use the options of `deploy`, and name the files of an upload as in the developer's directory."""
         if self.directory.parents[1].name == UPLOADS:
             line = line.replace(f"{self.directory}/", "")
+        line = line.replace(INSTALL_THEM, "deploy again")
         line = line.replace("Confirm with --allow-harm", "To accept that, deploy with --allow-harm")
         return line.replace("Confirm with --yes", ALLOW_DELETION)
 

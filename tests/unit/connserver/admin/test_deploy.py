@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import signal
+import sys
 import zipfile
 from hashlib import sha256
 from importlib import metadata
@@ -23,6 +24,7 @@ from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import Manifest
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
@@ -267,3 +269,10 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
         (tmp_path / "half built").mkdir()
         remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
+
+
+def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
+    write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
+    with pytest.raises(ClusterError):
+        Commands(Path(sys.executable), tmp_path).run("plugin", "check", "plugin")
+    assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
