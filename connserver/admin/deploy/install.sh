@@ -40,7 +40,7 @@ summarize_pip() {
   while read -r word _; do
     case $word in
       Collecting) [ $(((count += 1) % 10)) != 0 ] || echo "  $count libraries downloaded" ;;
-      Installing) echo "  unpacking $count libraries" ;;
+      Installing) echo "  unpacking the libraries" ;;
     esac
   done
 }

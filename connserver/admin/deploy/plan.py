@@ -235,7 +235,7 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     else:
         yield "Work out the order of the update, and show it."
     if plan.changes_environment and not is_first:
-        yield "Take a backup, and restart the game. Players wait for a few seconds, and stay logged in."
+        yield "Take a backup, and restart. With fewer than three machines, players wait for a few seconds."
     if others := _other_games(plan.config, plan.server):
         yield f"Share the server. {others}"
     if plan.server.cluster.is_networked:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import re
 import signal
+import subprocess
 import sys
 import zipfile
 from hashlib import sha256
@@ -28,7 +30,7 @@ from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
-from connserver.admin.deploy.survey import MARKER
+from connserver.admin.deploy.survey import MARKER, script
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
@@ -276,3 +278,18 @@ def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, cap
     with pytest.raises(ClusterError):
         Commands(Path(sys.executable), tmp_path).run("plugin", "check", "plugin")
     assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
+
+
+def test_the_plan_announces_no_pause_for_three_machines(plan):
+    steps = " ".join(describe_plan(plan(command="/opt/old/bin/python")))
+    assert "With fewer than three machines, players wait" in steps
+
+
+@pytest.mark.posix("runs a shell")
+def test_libraries_that_need_no_download_are_not_counted_as_none():
+    function = re.search(r"(?s)summarize_pip\(\).*?\n}", script("install.sh"))[0]
+    pip = b"Processing /wheels/chess.whl\nInstalling collected packages: chess\n"
+    assert (
+        subprocess.check_output(["sh", "-c", f"{function}; summarize_pip"], input=pip)
+        == b"  unpacking the libraries\n"
+    )
