@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -16,6 +17,7 @@ from connserver.admin.host.ports import listening_ports
 from connserver.admin.host.secret_access import existing_secrets, hand_over_secrets, require_access
 from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
+from connserver.config import Locations
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.errors import ClusterError
 from connserver.util.files import Owner
@@ -30,6 +32,10 @@ BOOTED: Final = Path("/run/systemd/system")
 PRIVILEGED_PORTS: Final = 1024
 IN_COMMAND: Final = ("CS_NODE", "CS_STATE_DIR")
 """Variables whose values are written into the unit's command line."""
+POLL_INTERVAL_S: Final = 3
+EXPLAIN_AFTER_S: Final = 15
+GIVE_UP_AFTER_S: Final = 90
+"""Both count while plugins fail to load. Workers need time for their last resort, the game's directory."""
 
 MARKER: Final = b"# Written by `cs-cluster service install`"
 """The start of UNIT, which identifies the units that this module wrote."""
@@ -101,10 +107,31 @@ def install(config: ClusterConfig, account: str | None, say: Callable[[str], Non
     scope = ["--user"] if for_user else []
     _run("systemctl", *scope, "daemon-reload")
     _run("systemctl", *scope, "enable", file.stem)
-    _run("systemctl", *scope, "restart", file.stem)
+    _await_start(config, ["systemctl", *scope, "restart", file.stem], say)
     if for_user:
         _run("loginctl", "enable-linger")  # otherwise the service stops when the user logs out
     say(f"{file.stem} runs; see `systemctl {' '.join([*scope, 'status', file.stem])}`")
+
+
+def _await_start(config: ClusterConfig, command: list[str], say: Callable[[str], None]) -> None:
+    """Run a `systemctl` command, which would wait for ever for workers that cannot load their plugins."""
+    from connserver.admin.host.blockers import read_blockers
+
+    process, stuck_s = subprocess.Popen(command, stdin=subprocess.DEVNULL), 0
+    try:
+        while stuck_s < GIVE_UP_AFTER_S:
+            with suppress(subprocess.TimeoutExpired):
+                if process.wait(POLL_INTERVAL_S):
+                    raise ClusterError(f"`{' '.join(command)}` failed; see its message above")
+                return
+            reasons = "; ".join(read_blockers(config, Locations(config)).unloadable)
+            stuck_s = stuck_s + POLL_INTERVAL_S if reasons else 0
+            if stuck_s == EXPLAIN_AFTER_S:
+                say(f"still starting, because workers cannot load {reasons}")
+    finally:
+        process.kill()  # systemd continues the start
+        process.wait()
+    raise ClusterError(f"{unit_name(config)} has not started, because workers cannot load {reasons}")
 
 
 def remove(config: ClusterConfig, say: Callable[[str], None], *, for_user: bool) -> None:

@@ -106,9 +106,10 @@ class ServiceReporter(Reporter):
 
     def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
         """See Reporter."""
-        if blockers != self._blockers and not blockers.unloadable:  # that must not count as started
+        if blockers != self._blockers:
             self._blockers = blockers
-            self._notify("READY=1")
+            if blockers.lines and not blockers.unloadable:  # that must not count as started
+                self._notify("READY=1")
             for line in blockers.lines:
                 echo(line)
 

@@ -246,7 +246,7 @@ def start_service(commands: Commands, account: str) -> None:
     """Install the service for an environment, and start or restart it. Raises ClusterError."""
     print("Starting the service")
     try:
-        # systemd would wait for ever for workers that cannot load their plugins.
+        # The unit has no time limit for its start.
         commands.run("service", "install", "--yes", "--account", account, timeout_s=3 * READY_TIMEOUT_S)
     except ClusterError:
         name = unit_name(load_for_other_host(commands.directory / SETTINGS))

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from connserver.admin.host import service
 from connserver.admin.host.blockers import StartupBlockers
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
 
 pytestmark = pytest.mark.linux("services use systemd")
 
@@ -31,3 +35,23 @@ def test_a_host_that_waits_for_others_has_started(tmp_path: Path, monkeypatch: p
         assert manager.recv(4096) == b"READY=1"
         reporter.starting(rows)
         assert manager.recv(4096) == b"STATUS=waits: n2, n3 must run; w-n1-0: no primary\nWATCHDOG=1"
+
+
+def test_unloadable_plugins_are_in_the_journal_and_are_no_start(monkeypatch, capsys):
+    monkeypatch.setenv(NOTIFY_SOCKET, "unused")
+    monkeypatch.setattr(ServiceReporter, "_notify", notify := Mock())
+    reporter = ServiceReporter(ClusterConfig())
+    reporter.cannot_serve([], StartupBlockers(unloadable=("plugin vale: no dice",)))
+    reporter.cannot_serve([], StartupBlockers())
+    assert capsys.readouterr().out == "cannot load plugin vale: no dice\n" and not notify.called
+
+
+def test_service_install_explains_unloadable_plugins_and_gives_up(monkeypatch):
+    blockers, said = StartupBlockers(unloadable=("plugin vale: no dice",)), []
+    waits = [subprocess.TimeoutExpired("systemctl", 0)] * (service.GIVE_UP_AFTER_S // service.POLL_INTERVAL_S)
+    monkeypatch.setattr("connserver.admin.host.blockers.read_blockers", lambda *_: blockers)
+    monkeypatch.setattr(service, "Locations", Mock())
+    monkeypatch.setattr(subprocess, "Popen", Mock(return_value=Mock(wait=Mock(side_effect=[*waits, 0]))))
+    with pytest.raises(ClusterError, match="cannot load plugin vale: no dice"):
+        service._await_start(ClusterConfig(), ["systemctl"], said.append)
+    assert said == ["still starting, because workers cannot load plugin vale: no dice"]
