@@ -28,7 +28,7 @@ from connserver.admin.copies import is_copy, is_service
 from connserver.admin.operations import Progress
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, ConnServerError
 from connserver.system import postgres
 from connserver.util.quantities import megabytes
 
@@ -116,6 +116,7 @@ def _libraries(config: ClusterConfig) -> str:
 
     libraries = [str(each) for _, each in Requirements([config.file.parent]).named if not each.url]
     names = {canonicalize_name(each.name) for _, each in requirements_of(config).named}
+    chosen: dict[str, Requirement] = {}  # pip refuses two versions of a library
     with suppress(OSError, msgspec.DecodeError):
         record = msgspec.json.decode((config.file.parent.parent / RECORD).read_bytes(), type=Record)
         for digest, lines in record.requirements.items():
@@ -123,9 +124,19 @@ def _libraries(config: ClusterConfig) -> str:
             with suppress(ValueError):
                 for former in [Requirement(line.partition(" --")[0]) for line in lines]:
                     if (name := canonicalize_name(former.name)) not in names and not former.url:
-                        names.add(name)
-                        libraries.append(f"{former}{FOR_VERSION}{digest}")
+                        libraries.append(f"{chosen.setdefault(name, former)}{FOR_VERSION}{digest}")
     return "".join(f"{line}\n" for line in libraries)
+
+
+def former_libraries(file: Path) -> dict[str, list[str]]:
+    """The libraries that only stored plugin versions of a backup declare, by the version's digest."""
+    listed: dict[str, list[str]] = {}
+    with suppress(ConnServerError), open_attachments(file) as attachments:  # the restore reports damage
+        for line in attachments.requirements.decode(errors="replace").splitlines() if attachments else ():
+            library, _, digest = line.partition(FOR_VERSION)
+            if digest:
+                listed.setdefault(digest, []).append(library)
+    return listed
 
 
 def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import tomlkit
 
 from connserver import system
-from connserver.admin.backup.attachments import REQUIREMENTS, Attachments, open_attachments
+from connserver.admin.backup.attachments import REQUIREMENTS, Attachments, former_libraries, open_attachments
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.settings import for_one_machine
 from connserver.admin.operations import Progress
@@ -87,10 +87,20 @@ def _complete(file: Path, cluster_file: Path, progress: Progress) -> list[Path]:
     plugins = _plugins(file, layout, progress) if missing.intersection(layout.plugins) else {}
     if layout.web and layout.web not in missing:
         _mention_other_web_files(file, folders[layout.web], progress)
+    _mention_former_libraries(file, progress)
     with ExitStack() as stack:
         attachments = stack.enter_context(open_attachments(file)) if layout.web in missing else None
         by_folder = {folders[path]: plugin for path, plugin in plugins.items()}
         return _write_folders(by_folder, folders[layout.web], attachments, progress)
+
+
+def _mention_former_libraries(file: Path, progress: Progress) -> None:
+    if libraries := sorted({line for lines in former_libraries(file).values() for line in lines}):
+        progress.say(
+            f"Plugin versions in {file} may still need {' and '.join(libraries)}, for their migrations. "
+            "`deploy --from` installs that. For `up --from`, add it to the game's libraries, and run "
+            "`cs-cluster install`."
+        )
 
 
 def _mention_other_web_files(file: Path, folder: Path, progress: Progress) -> None:

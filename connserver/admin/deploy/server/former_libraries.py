@@ -13,8 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import mkdtemp
 
-from connserver.admin.backup.attachments import FOR_VERSION, open_attachments
-from connserver.admin.deploy.layout import BACKUP, SETTINGS
+from connserver.admin.deploy.layout import SETTINGS
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.wheel import locked_versions
 from connserver.config import Overrides
@@ -33,19 +32,6 @@ def remember_libraries(game: GameDirectory) -> None:
         known = {copy.name: known[copy.name] for copy in copies if copy.name in known}
         known |= _declared(game.path)
     game.record_requirements(known | _declared(game.staged))
-
-
-def remember_backup_libraries(game: GameDirectory) -> None:
-    """Record the former libraries that the uploaded backup lists, if there is one."""
-    if not (backup := game.upload / BACKUP).exists():
-        return
-    listed: dict[str, list[str]] = {}
-    with suppress(ConnServerError), open_attachments(backup) as attachments:  # the restore reports damage
-        for line in attachments.requirements.decode(errors="replace").splitlines() if attachments else ():
-            library, _, digest = line.partition(FOR_VERSION)
-            if digest:
-                listed.setdefault(digest, []).append(library)
-    game.record_requirements(game.record.requirements | listed)
 
 
 def _declared(folder: Path) -> dict[str, list[str]]:

@@ -11,13 +11,11 @@ from typing import Final
 import psutil
 
 from connserver import system
-from connserver.admin.deploy.layout import ENVIRONMENTS, SETTINGS
+from connserver.admin.backup.attachments import former_libraries
+from connserver.admin.deploy.layout import BACKUP, ENVIRONMENTS, SETTINGS
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
-from connserver.admin.deploy.server.former_libraries import (
-    install_former_libraries,
-    remember_backup_libraries,
-)
+from connserver.admin.deploy.server.former_libraries import install_former_libraries
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.steps import begin_update, service_of
@@ -29,8 +27,8 @@ from connserver.errors import ClusterError
 from connserver.plugin.requirements import installed_version
 
 COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
-"""Marks a Python environment that has all its libraries. It is never changed afterwards, but must be rebuilt
-once an upgrade of the system has replaced its Python."""
+"""Marks a Python environment that has all its libraries. It never changes under a service, but must be
+rebuilt once an upgrade of the system has replaced its Python."""
 ABANDONED_S: Final = 86_400
 
 
@@ -41,11 +39,13 @@ def prepare(game: GameDirectory) -> Facts | None:
             shutil.rmtree(other, ignore_errors=True)
     game.stage()
     with_cluster_nodes(game)
-    remember_backup_libraries(game)
     unit = service_of(game)
     remove_other_environments(game.home / ENVIRONMENTS, Path(sys.executable), unit.python if unit else None)
     commands = Commands(Path(sys.executable), game.staged)
-    if not Path(sys.prefix, COMPLETE).exists():
+    former = former_libraries(backup) if (backup := game.upload / BACKUP).exists() and not unit else {}
+    if former:
+        game.record_requirements(game.record.requirements | former)
+    if former or not Path(sys.prefix, COMPLETE).exists():  # an earlier attempt may have had no backup
         _complete_environment(game, commands)
     if game.manifest.is_joining:
         return None  # it has no secrets yet, and `node join` checks the machine

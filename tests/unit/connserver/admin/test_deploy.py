@@ -20,12 +20,15 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from connserver import system
+from connserver.admin.backup.attachments import append_attachments
+from connserver.admin.backup.extract import extract_backup
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
-from connserver.admin.deploy.layout import Manifest
+from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server import preparation
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
@@ -293,3 +296,21 @@ def test_libraries_that_need_no_download_are_not_counted_as_none():
         subprocess.check_output(["sh", "-c", f"{function}; summarize_pip"], input=pip)
         == b"  unpacking the libraries\n"
     )
+
+
+def test_a_restore_learns_the_libraries_of_versions_that_were_rolled_back(tmp_path, monkeypatch):
+    former = {"two": ["dice==1"], "three": ["dice==1"]}
+    write(tmp_path, {RECORD: msgspec.json.encode(Record(requirements=former)).decode(), COMPLETE: ""})
+    file = write(tmp_path / "game", GAME) / "cluster.toml"
+    backup = write(tmp_path / "uploads/a", {BACKUP: "PGDMP"}) / BACKUP
+    with backup.open("r+b") as stream:
+        append_attachments(stream, load_for_other_host(file), Mock(), web_files=False)
+    assert not extract_backup(backup, file, progress := Mock(), adapt=True).written
+    assert "may still need dice==1, for" in progress.say.call_args.args[0]
+
+    for name in ("with_cluster_nodes", "service_of", "remove_other_environments", "_complete_environment"):
+        monkeypatch.setattr(preparation, name, Mock(return_value=None))
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    preparation.prepare(game := Mock(upload=backup.parent, home=tmp_path, record=Record()))
+    game.record_requirements.assert_called_once_with(former)
+    preparation._complete_environment.assert_called_once()
