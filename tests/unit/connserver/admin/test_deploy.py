@@ -279,12 +279,14 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
 def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
     write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
     with pytest.raises(ClusterError):
-        Commands(Path(sys.executable), tmp_path).run("plugin", "check", "plugin")
+        Commands(Path(sys.executable), tmp_path).run("check", "--production")
     assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
 
 
 def test_the_plan_announces_no_pause_for_three_machines(plan):
-    steps = " ".join(describe_plan(plan(command="/opt/old/bin/python")))
+    home = "/opt/connserver-vale"
+    command = f"{home}/environments/old/bin/python --cluster {home}/game/cluster.toml up"
+    steps = " ".join(describe_plan(plan(command=command)))
     assert "With fewer than three machines, players wait" in steps
 
 
