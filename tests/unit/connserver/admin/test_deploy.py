@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import errno
+import re
 import signal
+import subprocess
+import sys
 import zipfile
 from hashlib import sha256
 from importlib import metadata
@@ -17,16 +20,20 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from connserver import system
+from connserver.admin.backup.attachments import append_attachments
+from connserver.admin.backup.extract import extract_backup
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
-from connserver.admin.deploy.layout import Manifest
+from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server import preparation
+from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
-from connserver.admin.deploy.survey import MARKER
+from connserver.admin.deploy.survey import MARKER, script
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
@@ -267,3 +274,45 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
         (tmp_path / "half built").mkdir()
         remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
+
+
+def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
+    write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
+    with pytest.raises(ClusterError):
+        Commands(Path(sys.executable), tmp_path).run("check", "--production")
+    assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
+
+
+def test_the_plan_announces_no_pause_for_three_machines(plan):
+    home = "/opt/connserver-vale"
+    command = f"{home}/environments/old/bin/python --cluster {home}/game/cluster.toml up"
+    steps = " ".join(describe_plan(plan(command=command)))
+    assert "With fewer than three machines, players wait" in steps
+
+
+@pytest.mark.posix("runs a shell")
+def test_libraries_that_need_no_download_are_not_counted_as_none():
+    function = re.search(r"(?s)summarize_pip\(\).*?\n}", script("install.sh"))[0]
+    pip = b"Processing /wheels/chess.whl\nInstalling collected packages: chess\n"
+    assert (
+        subprocess.check_output(["sh", "-c", f"{function}; summarize_pip"], input=pip)
+        == b"  unpacking the libraries\n"
+    )
+
+
+def test_a_restore_learns_the_libraries_of_versions_that_were_rolled_back(tmp_path, monkeypatch):
+    former = {"two": ["dice==1"], "three": ["dice==1"]}
+    write(tmp_path, {RECORD: msgspec.json.encode(Record(requirements=former)).decode(), COMPLETE: ""})
+    file = write(tmp_path / "game", GAME) / "cluster.toml"
+    backup = write(tmp_path / "uploads/a", {BACKUP: "PGDMP"}) / BACKUP
+    with backup.open("r+b") as stream:
+        append_attachments(stream, load_for_other_host(file), Mock(), web_files=False)
+    assert not extract_backup(backup, file, progress := Mock(), adapt=True).written
+    assert "may still need dice==1, for" in progress.say.call_args.args[0]
+
+    for name in ("with_cluster_nodes", "service_of", "remove_other_environments", "_complete_environment"):
+        monkeypatch.setattr(preparation, name, Mock(return_value=None))
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    preparation.prepare(game := Mock(upload=backup.parent, home=tmp_path, record=Record()))
+    game.record_requirements.assert_called_once_with(former)
+    preparation._complete_environment.assert_called_once()

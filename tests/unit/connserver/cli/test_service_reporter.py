@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -48,3 +49,23 @@ def test_systemd_does_not_restart_a_removed_node(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(service, "unit_file", Mock(side_effect=AssertionError))
     with pytest.raises(ClusterError, match="n1 was removed"):
         service.install(config, None, print)
+
+
+def test_unloadable_plugins_are_in_the_journal_and_are_no_start(monkeypatch, capsys):
+    monkeypatch.setenv(NOTIFY_SOCKET, "unused")
+    monkeypatch.setattr(ServiceReporter, "_notify", notify := Mock())
+    reporter = ServiceReporter(ClusterConfig())
+    reporter.cannot_serve([], StartupBlockers(unloadable=("plugin vale: no dice",)))
+    reporter.cannot_serve([], StartupBlockers())
+    assert capsys.readouterr().out == "cannot load plugin vale: no dice\n" and not notify.called
+
+
+def test_service_install_explains_unloadable_plugins_and_gives_up(monkeypatch):
+    blockers, said = StartupBlockers(unloadable=("plugin vale: no dice",)), []
+    waits = [subprocess.TimeoutExpired("systemctl", 0)] * (service.GIVE_UP_AFTER_S // service.POLL_INTERVAL_S)
+    monkeypatch.setattr("connserver.admin.host.blockers.read_blockers", lambda *_: blockers)
+    monkeypatch.setattr(service, "Locations", Mock())
+    monkeypatch.setattr(subprocess, "Popen", Mock(return_value=Mock(wait=Mock(side_effect=[*waits, 0]))))
+    with pytest.raises(ClusterError, match="cannot load plugin vale: no dice"):
+        service._await_start(ClusterConfig(), ["systemctl"], said.append)
+    assert said == ["still starting, because workers cannot load plugin vale: no dice"]
