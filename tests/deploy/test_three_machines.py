@@ -115,7 +115,8 @@ class Fleet:
         status = json.loads(self.run(name, "cs-cluster status --json || true"))
         return {node["name"]: node["state"] for node in status["nodes"]}
 
-    def deploy(self, names: str, status: int = 0, interrupt_at: str | None = None) -> str:
+    def deploy(self, names: str, status: int = 0, interrupt_at: str | None = None, lose: str = "") -> str:
+        """At the output `interrupt_at`, destroy the machine `lose`, or else press Ctrl-C."""
         (hosts := self.folder / "hosts").write_text(
             "".join(f"{ADDRESSES[n]} game.test\n" for n in self.servers)
         )
@@ -128,7 +129,11 @@ class Fleet:
                 print(line, end="")
                 output += line
                 if interrupt_at and interrupt_at in line:
-                    process.send_signal(signal.SIGINT)
+                    interrupt_at = None
+                    if lose:
+                        self.destroy(lose)
+                    else:
+                        process.send_signal(signal.SIGINT)
         assert process.returncode == status and "cs1_" not in output
         return output
 
@@ -169,7 +174,9 @@ def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fl
     assert fleet.run("s3", "cat /opt/*/game/login.secret").startswith("secret")
     assert "127.0.0.1:9000" in fleet.run("s3", "ss -ltn")
 
-    fleet.destroy("s1")
+    (fleet.game / "cluster.toml").write_text(f"{SETTINGS}keepalive_ms = 20000\n")
+    assert "in its place" in fleet.deploy("s2 s3 s1", status=1, interrupt_at="n2: restarting", lose="s1")
+    (fleet.game / "cluster.toml").write_text(SETTINGS)
     fleet.edit("urgent")
     assert "n1 (10.77.0.11) is down" in fleet.deploy("s2 s3")
     assert fleet.versions == {"urgent"} and "n1" in fleet.nodes("s2")

@@ -54,7 +54,10 @@ class Execution:
             # Growing can need this release's features. But no node may restart while another is dead.
             is_repair = any(each.replaces for each in roles.newcomers)
             if not is_repair and not self._update({name: plans[name] for name in roles.members}):
-                self.progress.say("That is checked again once all machines have joined.")
+                self.progress.say(
+                    "Do nothing yet: that is retried once all machines have joined. A certificate often "
+                    "fails while the domain names a machine that is still empty."
+                )
             try:
                 for newcomer, machine in zip(roles.newcomers, prepared, strict=True):
                     self.progress.say(f"Adding {newcomer.destination}")

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -36,9 +36,11 @@ from connserver.admin.deploy.server.outcome import (
 from connserver.admin.deploy.update import Observation
 from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.readiness import READY_TIMEOUT_S
+from connserver.admin.host.rolling import try_status
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.host.service import system_unit, unit_name
 from connserver.admin.polling import until
+from connserver.cluster.states import GONE
 from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.config.service_unit import ServiceUnit, read_unit
@@ -206,8 +208,16 @@ class ThisMachine:
         require_certificate = certificate_check(self._config, is_required=needs_certificate)
         self._ensure_service()
         print("Applying the settings")
-        self._installed.run("apply", "--yes")
+        # Restarts that a lost machine has left pending must not block an urgent update of the plugins.
+        is_optional = self._has_absent_node() and not self._installed.ask("apply", "--dry-run")["changes"]
+        with suppress(ClusterError) if is_optional else nullcontext():
+            self._installed.run("apply", "--yes")
         require_certificate()
+
+    def _has_absent_node(self) -> bool:
+        with Admin(config := self._config, Locations(config), lazy=True) as admin:
+            status = try_status(admin)
+        return status is not None and any(node.state in GONE for node in status.nodes)
 
     def _stop(self) -> None:
         print("Stopping the service")
