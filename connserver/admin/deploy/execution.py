@@ -86,7 +86,9 @@ class Execution:
     def _update(self, plans: Mapping[str, Plan]) -> bool:
         with ExitStack() as uploads:
             prepared = [self._prepare(name, plans, uploads) for name in plans]
-            for step in describe_update(prepared):
+            if steps := list(describe_update(prepared)):
+                self.progress.say("The order of the update:")
+            for step in steps:
                 self.progress.say(f"  - {step}")
             if stops_game(prepared):
                 self.confirm("Stop the game for this update?")

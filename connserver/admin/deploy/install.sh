@@ -9,7 +9,7 @@ shift 2
 cd /
 exec 8<&0 </dev/null 9>>"$home/lock"
 if ! flock -n 9; then
-  echo "Another deployment is running on the server; repeat this command when it has ended." >&2
+  echo 'connserver-reply:{"error": "another deployment has taken over; deploy again when it has ended"}'
   exit 1
 fi
 

@@ -24,6 +24,8 @@ BACKUP: Final = "restore.backup"
 """Entries of an upload, which also has a GAME."""
 
 REPLY_MARKER: Final = "connserver-reply:"
+TAKEN_OVER: Final = "another deployment has taken over; deploy again when it has ended"
+"""The error of a stage that is locked out or superseded. install.sh has a copy."""
 
 
 class Reply(Struct, frozen=True):

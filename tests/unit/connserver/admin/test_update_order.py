@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 
+from connserver.admin.deploy.layout import TAKEN_OVER
 from connserver.admin.deploy.order import Action, Facts, Step, decide, describe, needs_stop
+from connserver.admin.deploy.survey import script
 from connserver.admin.deploy.update import Observation, carry_out
 from connserver.admin.operations import ignore
 from connserver.errors import ClusterError
@@ -264,3 +267,16 @@ def test_plugins_that_need_a_new_feature_follow_the_end_of_the_upgrade():
 def test_a_stop_needs_all_machines():
     with pytest.raises(ClusterError, match="must stop all 3 machines"):
         decide([Facts(machines=3, old_runs_in_new=False, new_runs_in_old=False)] * 2)
+
+
+@pytest.mark.parametrize("action", [Action.FILES, Action.STOP])
+def test_a_superseded_update_recovers_only_if_it_has_stopped_machines(action):
+    def perform(step):
+        if step.machine:
+            raise ClusterError(f"b: {TAKEN_OVER}")
+
+    machines = Mock(names="ab", perform=Mock(wraps=perform), observe=lambda _: Observation())
+    with pytest.raises(ClusterError, match=TAKEN_OVER):
+        carry_out([Step(action, 0), Step(action, 1)], machines, ignore)
+    assert (machines.perform.call_count > 2) == (action is Action.STOP)
+    assert TAKEN_OVER in script("install.sh")
