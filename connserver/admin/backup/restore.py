@@ -135,7 +135,7 @@ def load_new_world(
     name, groups, file = config.cluster.name, config.cluster.partition_groups, file.absolute()
     folder = config.local.state_dir / name
     cluster_id, marked_file = read_marker(folder)
-    if _is_placed(folder):
+    if is_placed(folder):
         if marked_file is None:
             raise ClusterError(
                 f"the cluster {name!r} already has game data, in {folder}: start it without --from, or set a "
@@ -200,7 +200,7 @@ def _restore_task(locations: Locations, file: Path, steps: int = 2) -> HostTask:
     return HostTask(locations.cluster_dir, first)
 
 
-def _is_placed(folder: Path) -> bool:
+def is_placed(folder: Path) -> bool:
     """Whether a node of this host has a placement, so that it may serve."""
     return any(folder.glob("*/placement"))
 
@@ -223,7 +223,7 @@ def pending_restore(config: ClusterConfig) -> Companion | None:
     _, file = read_marker(folder)
     if file is None:
         return None
-    if not _is_placed(folder):
+    if not is_placed(folder):
         raise ClusterError(
             f"{file} was not loaded completely: repeat `cs-cluster up --from {file}`, or start over with "
             "`cs-cluster reset`"

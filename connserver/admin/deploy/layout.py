@@ -15,6 +15,7 @@ ENVIRONMENTS: Final = "environments"
 UPLOADS: Final = "uploads"
 RECORD: Final = "deployed.json"
 UPDATE: Final = "update.json"
+RESTORED: Final = "restored.sha256"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
 

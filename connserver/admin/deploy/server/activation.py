@@ -7,7 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from connserver.admin.deploy.layout import BACKUP, SETTINGS
+from connserver.admin.backup.restore import is_placed
+from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, digest_of
 from connserver.admin.deploy.order import decide
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import converge_plugins, converge_web_files
@@ -21,6 +22,7 @@ from connserver.admin.host.service import ACCOUNT, prepare_account
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
+from connserver.util.files import replace_file
 
 PROGRAM: Final = Path("/usr/local/bin/cs-cluster")
 
@@ -58,11 +60,7 @@ def conclude(game: GameDirectory, *, is_first: bool = False) -> bool:
 
 def _install(game: GameDirectory, new: Commands) -> None:
     game.switch()
-    if (backup := game.upload / BACKUP).exists():
-        print("Restoring the backup")
-        prepare_account(load_cluster(game.path / SETTINGS), ACCOUNT)
-        # An interrupted restore can be continued only from the same path.
-        new.output("up", "--from", backup.replace(game.home / BACKUP), "--yes")
+    _restore(game, new)
     try:
         start_service(new, ACCOUNT)
     except ClusterError:
@@ -71,6 +69,25 @@ def _install(game: GameDirectory, new: Commands) -> None:
     converge_plugins(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
     converge_web_files(new)
     (game.home / BACKUP).unlink(missing_ok=True)
+    (game.home / RESTORED).unlink(missing_ok=True)
+
+
+def _restore(game: GameDirectory, new: Commands) -> None:
+    """Load the uploaded backup, if any, unless a deployment that failed afterwards has loaded it."""
+    config, backup, restored = load_cluster(game.path / SETTINGS), game.upload / BACKUP, game.home / RESTORED
+    if not is_placed(config.local.state_dir / config.cluster.name):
+        restored.unlink(missing_ok=True)
+    if not backup.exists():
+        return
+    digest = digest_of(backup)
+    if restored.exists() and restored.read_text("ascii") == digest:
+        print("An earlier attempt has restored the backup")
+        return
+    print("Restoring the backup")
+    prepare_account(config, ACCOUNT)
+    # An interrupted restore can be continued only from the same path.
+    new.output("up", "--from", backup.replace(game.home / BACKUP), "--yes")
+    replace_file(restored, digest)
 
 
 def link_program(game: GameDirectory) -> None:

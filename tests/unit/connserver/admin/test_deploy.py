@@ -28,7 +28,7 @@ from connserver.admin.deploy.game_files import game_files
 from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
-from connserver.admin.deploy.server import preparation
+from connserver.admin.deploy.server import activation, preparation
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
@@ -316,3 +316,18 @@ def test_a_restore_learns_the_libraries_of_versions_that_were_rolled_back(tmp_pa
     preparation.prepare(game := Mock(upload=backup.parent, home=tmp_path, record=Record()))
     game.record_requirements.assert_called_once_with(former)
     preparation._complete_environment.assert_called_once()
+
+
+def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monkeypatch):
+    game = Mock(home=tmp_path, upload=tmp_path / "upload", path=write(tmp_path / "game", GAME))
+    monkeypatch.setattr(activation, "prepare_account", Mock())
+    monkeypatch.setattr(activation, "load_cluster", load_for_other_host)
+
+    def loads(content, *, has_data):
+        monkeypatch.setattr(activation, "is_placed", lambda _: has_data)
+        write(game.upload, {BACKUP: content})
+        activation._restore(game, commands := Mock())
+        return commands.output.called
+
+    assert loads("a", has_data=False) and not loads("a", has_data=True)
+    assert loads("a", has_data=False) and loads("b", has_data=True)
