@@ -93,7 +93,8 @@ class Machine:
 
     def start_deploy(self, *words: str) -> subprocess.Popen[str]:
         config = load_for_other_host(self.game / "cluster.toml")
-        plan = plan_deployment(config, Server("root@server"), None, force=True, show=ignore)
+        backup = Path(words[-1]) if "--from" in words and not self.home.exists() else None
+        plan = plan_deployment(config, Server("root@server"), backup, force=True, show=ignore)
         if plan.connserver:
             complete_environment(install(self.home / "environments" / plan.environment), plan)
         command = [sys.executable, "-P", "-m", "connserver.cli", "deploy", "root@server", "--yes", *words]
@@ -204,6 +205,7 @@ def test_a_failed_or_interrupted_deployment_leaves_one_version_serving(machine):
     assert "Upload" not in machine.deploy()
 
 
+@pytest.mark.timeout(600)
 def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
     machine.deploy()
     machine.run("echo sesame-sesame | cs-cluster secret set PAY")
@@ -234,7 +236,15 @@ def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
 
     machine.run("cs-cluster service remove && rm -r /var/lib/connserver")
     shutil.rmtree(machine.home)
-    machine.deploy(*restore)
+    # As `backup extract` writes them for a game on several machines.
+    node = '[[nodes]]\nname = "n{0}"\nhost = "10.0.0.{0}"\ngateways = ["127.0.0.1:9000"]\n'
+    machine.write("cluster.toml", working + node.format(2) + node.format(3))
+    machine.write("plugin/main.py", FAILS_IN_WORKERS + PLUGIN)
+    assert "Reloading" in machine.deploy(*restore, status=1)
+    machine.run(f"cd {HOME}/game && ../environments/*/bin/python -m connserver.cli service remove")
+    machine.edit("two")
+    assert "An earlier attempt has restored" in machine.deploy(*restore)
+    assert "Nothing has changed" in machine.deploy()
     assert machine.versions == {"two"}
     (secret,) = json.loads(machine.run("cs-cluster secret list --json"))["secrets"]
     assert (secret["name"], secret["problem"]) == ("PAY", "")

@@ -10,6 +10,9 @@ import tomllib
 from hashlib import sha256
 from typing import Final
 
+import tomlkit
+
+from connserver.admin.backup.settings import for_one_machine
 from connserver.config.editing import with_settings, with_values
 
 CLUSTER_KEYS: Final = {"cluster": ("partition_groups",), "storage": ("dsn", "dsn_file")}
@@ -38,3 +41,9 @@ def with_cluster_settings(text: str, deployed: str, active: str) -> str:
             text = with_values(text, section, values)
     written, wanted = (json.dumps({"nodes": each.get("nodes", [])}) for each in (own, json.loads(active)))
     return with_settings(text, written, wanted)
+
+
+def with_one_node(text: str) -> str:
+    """Replace the nodes of several machines, as `backup extract` writes them, with a local one."""
+    nodes = tomllib.loads(for_one_machine(text)[0])["nodes"]
+    return tomlkit.dumps(tomllib.loads(text) | {"nodes": nodes})

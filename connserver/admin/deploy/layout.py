@@ -44,6 +44,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine gets the game from its cluster, and only the environment from this upload.
+    * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
     """
 
     files: dict[str, str]
@@ -51,6 +52,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     allow_deletion: bool
     allow_harm: bool = False
     is_joining: bool = False
+    drops_nodes: bool = False
 
 
 class Record(Struct, frozen=True):

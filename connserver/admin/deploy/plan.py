@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import tomllib
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import Final
 
 from connserver import __version__
 from connserver.admin.backup.origin import describe_backup
-from connserver.admin.deploy.cluster_settings import settings_digest
+from connserver.admin.deploy.cluster_settings import settings_digest, with_one_node
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, digest_of
 from connserver.admin.deploy.ssh import Server
@@ -83,6 +84,11 @@ class Plan:
         return [*PACKAGES, *(name for name, is_needed in optional.items() if is_needed)]
 
     @property
+    def drops_nodes(self) -> bool:
+        """See `Manifest`."""
+        return not (is_one_machine(self.config.nodes) or self.server.cluster.is_networked)
+
+    @property
     def changes_environment(self) -> bool:
         """Whether the service does not run from `environment` yet."""
         return f"/{ENVIRONMENTS}/{self.environment}/" not in self.server.command
@@ -113,7 +119,7 @@ def plan_machine(
     """Raises ClusterError if the game cannot be deployed there. `force` discards edits on the server."""
     config, files, digests = release.config, release.files, release.digests
     if not is_joining:
-        _refuse_conflicts(config, found, backup)
+        _refuse_conflicts(release, found, backup)
         if not force:
             _refuse_edited_settings(release, found)
     _refuse_taken_ports(config, found)
@@ -139,16 +145,26 @@ def plan_machine(
     )
 
 
-def _refuse_conflicts(config: ClusterConfig, server: Survey, backup: Path | None) -> None:
+def _has_dropped_nodes(release: Release, server: Survey) -> bool:
+    """Whether the server has the node that a restore with these settings gives it."""
+    restored = tomllib.loads(with_one_node(release.settings))
+    with suppress(tomllib.TOMLDecodeError):
+        return tomllib.loads(server.settings).get("nodes") == restored.get("nodes")
+    return False
+
+
+def _refuse_conflicts(release: Release, server: Survey, backup: Path | None) -> None:
     from connserver.storage.backup_file import has_signature
 
-    if not is_one_machine(config.nodes) and not server.cluster.is_networked:
+    config = release.config
+    has_hosts = not is_one_machine(config.nodes)
+    if has_hosts and not (server.cluster.is_networked or backup or _has_dropped_nodes(release, server)):
         raise ClusterError(
             f"{config.file.name} has nodes on several machines, but `deploy` assigns those itself; remove "
             "`host` from [[nodes]], and name the machines in the command"
         )
     # The server's check is authoritative, but comes minutes later. Its own settings can change the result.
-    has_own_settings = "local.toml" in server.files or server.cluster.is_networked
+    has_own_settings = "local.toml" in server.files or server.cluster.is_networked or has_hosts
     if not has_own_settings and (faults := [each.message for each in setting_faults(config)]):
         raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
     if backup is not None and not has_signature(backup):
@@ -240,6 +256,8 @@ def describe_plan(plan: Plan) -> Iterator[str]:
         yield f"Share the server. {others}"
     if plan.server.cluster.is_networked:
         yield f"Use the cluster's nodes and gateways, not the [[nodes]] in {plan.config.file.name}."
+    if plan.drops_nodes:
+        yield f"Use one node on this server, not the machines in the [[nodes]] of {plan.config.file.name}."
     if plan.changes_settings:
         yield from _describe_settings(plan.config)
 

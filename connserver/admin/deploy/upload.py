@@ -219,6 +219,7 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         allow_deletion=allow_deletion,
         allow_harm=allow_harm,
         is_joining=plan.is_joining,
+        drops_nodes=plan.drops_nodes,
     )
     yield MANIFEST, msgspec.json.encode(manifest), PUBLIC
     yield "install.sh", script("install.sh").encode(), PUBLIC

@@ -98,7 +98,7 @@ class GameDirectory:
     def _staged_record(self) -> Record:
         """The staged cluster.toml differs from the uploaded one if it has got the cluster's nodes."""
         text = decode_text((self.staged / SETTINGS).read_bytes())
-        settings = [self.manifest.files[SETTINGS], settings_digest(text)]
+        settings = [self.manifest.files[SETTINGS], digest_of(self.staged / SETTINGS), settings_digest(text)]
         return Record(
             sorted({*_names(self.staged)} - {*self.manifest.secrets}), settings, self.record.requirements
         )

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from connserver.admin.client import Admin
-from connserver.admin.deploy.cluster_settings import with_cluster_settings
+from connserver.admin.deploy.cluster_settings import with_cluster_settings, with_one_node
 from connserver.admin.deploy.layout import SETTINGS, JoinOrder
 from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.deploy.server.former_libraries import install_former_libraries
@@ -37,6 +37,8 @@ ARCHIVE_TIMEOUT_S: Final = 300.0
 def with_cluster_nodes(game: GameDirectory) -> None:
     """In a cluster on several machines, give the staged cluster.toml what belongs to the cluster."""
     deployed, staged = game.path / SETTINGS, game.staged / SETTINGS
+    if game.manifest.drops_nodes:
+        _rewrite(staged, with_one_node(decode_text(staged.read_bytes())))
     if not deployed.exists():
         return
     files = host_cluster_dir(deployed, Overrides()).glob(f"*/{FILE}")
@@ -50,6 +52,10 @@ def with_cluster_nodes(game: GameDirectory) -> None:
         )
     except tomllib.TOMLDecodeError as error:
         raise ClusterError(f"{deployed} is damaged: {error}; copy it from another machine") from None
+    _rewrite(staged, text)
+
+
+def _rewrite(staged: Path, text: str) -> None:
     with replacing(staged, mode=0o644) as stream:  # it can be a hard link to the deployed file
         stream.write(text.encode())
 

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import zipfile
+from base64 import b64encode
 from hashlib import sha256
 from importlib import metadata
 from io import BytesIO
@@ -31,6 +32,7 @@ from connserver.admin.deploy.plan import describe_plan, plan_deployment
 from connserver.admin.deploy.server import activation, preparation
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import MARKER, script
@@ -331,3 +333,17 @@ def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monke
 
     assert loads("a", has_data=False) and not loads("a", has_data=True)
     assert loads("a", has_data=False) and loads("b", has_data=True)
+
+
+def test_the_extracted_settings_of_several_machines_are_restored_on_one(plan, tmp_path):
+    text = SETTINGS + "".join(
+        f'[[nodes]]\nname = "n{n}"\nhost = "10.0.0.{n}"\ngateways = []\n' for n in (2, 3)
+    )
+    config = load_for_other_host(
+        write(tmp_path, GAME | {"cluster.toml": text, BACKUP: "PGDMP"}) / "cluster.toml"
+    )
+    assert plan_deployment(config, SurveyedServer(), tmp_path / BACKUP, force=False, show=ignore).drops_nodes
+    with_cluster_nodes(Mock(staged=tmp_path, path=tmp_path / "none", manifest=Mock(drops_nodes=True)))
+    staged = load_for_other_host(config.file)
+    assert [node.host for node in staged.nodes] == ["127.0.0.1"] and staged.https == config.https
+    assert plan({"cluster.toml": text}, settings=b64encode(config.file.read_bytes()).decode()).drops_nodes
