@@ -22,6 +22,7 @@ from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.release import release
 from connserver.config.active_settings import begin, store_settings, stored_settings
 from connserver.config.checks import is_one_machine, lacks_secret
+from connserver.config.load import HOST_SETTINGS_FILE
 from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
@@ -33,7 +34,7 @@ from connserver.util.text_file import parse_dsn
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
-FILE: Final = "settings.json"
+FILE: Final = HOST_SETTINGS_FILE
 
 log = telemetry.get_logger(__name__)
 
@@ -174,7 +175,7 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
     if config.local.open_login:
         return config
     folders = {node.name: locations.node_dir(node.name) for node in config.host_nodes}
-    if removed := _removal_message([*folders.values()]):
+    if removed := removal_notice(config):
         raise ClusterError(removed)
     stored = {name: stored_settings(folder) for name, folder in folders.items()}
     known_nodes = {name for node in stored.values() for name in nodes_in(node.in_force.text)}
@@ -192,6 +193,12 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
         return config
     active = with_shared(config, text)
     return config if any(has_moved(active.node(name), config.node(name)) for name in folders) else active
+
+
+def removal_notice(config: ClusterConfig) -> str:
+    """Return a message if this host cannot start because it was removed from the cluster, else ""."""
+    folder = config.local.state_dir / config.cluster.name
+    return _removal_message([folder / node.name for node in config.host_nodes])
 
 
 def _removal_message(folders: Sequence[Path]) -> str:

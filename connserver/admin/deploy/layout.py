@@ -15,6 +15,7 @@ ENVIRONMENTS: Final = "environments"
 UPLOADS: Final = "uploads"
 RECORD: Final = "deployed.json"
 UPDATE: Final = "update.json"
+RESTORED: Final = "restored.sha256"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
 
@@ -24,6 +25,8 @@ BACKUP: Final = "restore.backup"
 """Entries of an upload, which also has a GAME."""
 
 REPLY_MARKER: Final = "connserver-reply:"
+TAKEN_OVER: Final = "another deployment has taken over; deploy again when it has ended"
+"""The error of a stage that is locked out or superseded. install.sh has a copy."""
 
 
 class Reply(Struct, frozen=True):
@@ -41,6 +44,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine gets the game from its cluster, and only the environment from this upload.
+    * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
     """
 
     files: dict[str, str]
@@ -48,6 +52,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     allow_deletion: bool
     allow_harm: bool = False
     is_joining: bool = False
+    drops_nodes: bool = False
 
 
 class Record(Struct, frozen=True):

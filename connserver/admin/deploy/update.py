@@ -13,6 +13,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from connserver.admin.deploy.layout import TAKEN_OVER
 from connserver.admin.deploy.order import RESTARTS, Action, Step, on_each
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
@@ -46,6 +47,10 @@ def carry_out(steps: Sequence[Step], machines: Machines, say: Callable[[str], No
         try:
             machines.perform(step)
         except ClusterError as error:
+            done = {each.action for each in steps[: count - 1]}
+            is_stopped = not done.isdisjoint({Action.DETACH, Action.STOP}) and Action.AWAIT not in done
+            if str(error).endswith(TAKEN_OVER) and not is_stopped:
+                raise  # a recovery would undo the other deployment's steps
             say(f"Failed: {error}")
             recovery = _Recovery(machines, say)
             recovery.run(steps[:count], steps[count:])
@@ -171,4 +176,5 @@ def _describe_state(observed: Mapping[int, Observation], names: Sequence[str]) -
     if upgraded := [name for name, each in serving.items() if each.has_new_environment]:
         text += ", in the new environment" + (f" on {listed(upgraded)}" if len(upgraded) < len(names) else "")
     missing = [name for name in names if name not in serving]
-    return [text, f"It does not answer on {listed(missing)}"] if missing else [text]
+    remedy = "If a machine is lost, deploy with an empty one in its place"
+    return [text, f"It does not answer on {listed(missing)}", remedy] if missing else [text]

@@ -106,9 +106,10 @@ class ServiceReporter(Reporter):
 
     def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
         """See Reporter."""
-        if blockers != self._blockers and not blockers.unloadable:  # that must not count as started
+        if blockers != self._blockers:
             self._blockers = blockers
-            self._notify("READY=1")
+            if blockers.lines and not blockers.unloadable:  # that must not count as started
+                self._notify("READY=1")
             for line in blockers.lines:
                 echo(line)
 
@@ -132,6 +133,11 @@ class ServiceReporter(Reporter):
         """See Reporter."""
         left = sum(bool(record.pid) for record in records if record.role != "supervisor")
         self._notify("STOPPING=1", f"STATUS=stopping: {left} processes left")
+
+    def retire(self, reason: str) -> None:
+        """Prepare to exit for good. systemd restarts a service that exits before it was ready."""
+        self._notify("READY=1", f"STATUS={reason}")
+        echo(f"{reason}. `cs-cluster service remove` deletes this service.")
 
     def _notify(self, *lines: str) -> None:
         text = "\n".join(line.replace("\n", " ") for line in lines)

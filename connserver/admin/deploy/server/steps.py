@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from connserver.admin.client import Admin
-from connserver.admin.deploy.layout import SETTINGS, UPDATE, UPGRADE_BACKUP
+from connserver.admin.deploy.layout import SETTINGS, TAKEN_OVER, UPDATE, UPGRADE_BACKUP
 from connserver.admin.deploy.order import Action, Facts, Step
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import (
@@ -36,9 +36,11 @@ from connserver.admin.deploy.server.outcome import (
 from connserver.admin.deploy.update import Observation
 from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.readiness import READY_TIMEOUT_S
+from connserver.admin.host.rolling import try_status
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.host.service import system_unit, unit_name
 from connserver.admin.polling import until
+from connserver.cluster.states import GONE
 from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.config.load import load_for_other_host
 from connserver.config.service_unit import ServiceUnit, read_unit
@@ -92,7 +94,7 @@ class ThisMachine:
     def __init__(self, game: GameDirectory) -> None:
         self.before = msgspec.json.decode((game.home / UPDATE).read_bytes(), type=Before)
         if self.before.upload != game.upload.name:  # the lock is released between two stages
-            raise ClusterError("another deployment has begun on the server; deploy again when it has ended")
+            raise ClusterError(TAKEN_OVER)
         self._game = game
         self._old = Commands(Path(self.before.python), game.path)
         self._new = Commands(Path(sys.executable), game.path)
@@ -206,8 +208,16 @@ class ThisMachine:
         require_certificate = certificate_check(self._config, is_required=needs_certificate)
         self._ensure_service()
         print("Applying the settings")
-        self._installed.run("apply", "--yes")
+        # Restarts that a lost machine has left pending must not block an urgent update of the plugins.
+        is_optional = self._has_absent_node() and not self._installed.ask("apply", "--dry-run")["changes"]
+        with suppress(ClusterError) if is_optional else nullcontext():
+            self._installed.run("apply", "--yes")
         require_certificate()
+
+    def _has_absent_node(self) -> bool:
+        with Admin(config := self._config, Locations(config), lazy=True) as admin:
+            status = try_status(admin)
+        return status is not None and any(node.state in GONE for node in status.nodes)
 
     def _stop(self) -> None:
         print("Stopping the service")
@@ -246,7 +256,7 @@ def start_service(commands: Commands, account: str) -> None:
     """Install the service for an environment, and start or restart it. Raises ClusterError."""
     print("Starting the service")
     try:
-        # systemd would wait for ever for workers that cannot load their plugins.
+        # The unit has no time limit for its start.
         commands.run("service", "install", "--yes", "--account", account, timeout_s=3 * READY_TIMEOUT_S)
     except ClusterError:
         name = unit_name(load_for_other_host(commands.directory / SETTINGS))

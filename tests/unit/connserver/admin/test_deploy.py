@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import errno
+import re
 import signal
+import subprocess
+import sys
 import zipfile
+from base64 import b64encode
 from hashlib import sha256
 from importlib import metadata
 from io import BytesIO
@@ -17,16 +21,21 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from connserver import system
+from connserver.admin.backup.attachments import append_attachments
+from connserver.admin.backup.extract import extract_backup
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
-from connserver.admin.deploy.layout import Manifest
+from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server import activation, preparation
+from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
-from connserver.admin.deploy.survey import MARKER
+from connserver.admin.deploy.survey import MARKER, script
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
@@ -267,3 +276,74 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
         (tmp_path / "half built").mkdir()
         remove_other_environments(tmp_path, tmp_path / name / "bin/python", tmp_path / "serving/bin/python")
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
+
+
+def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
+    write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
+    with pytest.raises(ClusterError):
+        Commands(Path(sys.executable), tmp_path).run("check", "--production")
+    assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
+
+
+def test_the_plan_announces_no_pause_for_three_machines(plan):
+    home = "/opt/connserver-vale"
+    command = f"{home}/environments/old/bin/python --cluster {home}/game/cluster.toml up"
+    steps = " ".join(describe_plan(plan(command=command)))
+    assert "With fewer than three machines, players wait" in steps
+
+
+@pytest.mark.posix("runs a shell")
+def test_libraries_that_need_no_download_are_not_counted_as_none():
+    function = re.search(r"(?s)summarize_pip\(\).*?\n}", script("install.sh"))[0]
+    pip = b"Processing /wheels/chess.whl\nInstalling collected packages: chess\n"
+    assert (
+        subprocess.check_output(["sh", "-c", f"{function}; summarize_pip"], input=pip)
+        == b"  unpacking the libraries\n"
+    )
+
+
+def test_a_restore_learns_the_libraries_of_versions_that_were_rolled_back(tmp_path, monkeypatch):
+    former = {"two": ["dice==1"], "three": ["dice==1"]}
+    write(tmp_path, {RECORD: msgspec.json.encode(Record(requirements=former)).decode(), COMPLETE: ""})
+    file = write(tmp_path / "game", GAME) / "cluster.toml"
+    backup = write(tmp_path / "uploads/a", {BACKUP: "PGDMP"}) / BACKUP
+    with backup.open("r+b") as stream:
+        append_attachments(stream, load_for_other_host(file), Mock(), web_files=False)
+    assert not extract_backup(backup, file, progress := Mock(), adapt=True).written
+    assert "may still need dice==1, for" in progress.say.call_args.args[0]
+
+    for name in ("with_cluster_nodes", "service_of", "remove_other_environments", "_complete_environment"):
+        monkeypatch.setattr(preparation, name, Mock(return_value=None))
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    preparation.prepare(game := Mock(upload=backup.parent, home=tmp_path, record=Record()))
+    game.record_requirements.assert_called_once_with(former)
+    preparation._complete_environment.assert_called_once()
+
+
+def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monkeypatch):
+    game = Mock(home=tmp_path, upload=tmp_path / "upload", path=write(tmp_path / "game", GAME))
+    monkeypatch.setattr(activation, "prepare_account", Mock())
+    monkeypatch.setattr(activation, "load_cluster", load_for_other_host)
+
+    def loads(content, *, has_data):
+        monkeypatch.setattr(activation, "is_placed", lambda _: has_data)
+        write(game.upload, {BACKUP: content})
+        activation._restore(game, commands := Mock())
+        return commands.output.called
+
+    assert loads("a", has_data=False) and not loads("a", has_data=True)
+    assert loads("a", has_data=False) and loads("b", has_data=True)
+
+
+def test_the_extracted_settings_of_several_machines_are_restored_on_one(plan, tmp_path):
+    text = SETTINGS + "".join(
+        f'[[nodes]]\nname = "n{n}"\nhost = "10.0.0.{n}"\ngateways = []\n' for n in (2, 3)
+    )
+    config = load_for_other_host(
+        write(tmp_path, GAME | {"cluster.toml": text, BACKUP: "PGDMP"}) / "cluster.toml"
+    )
+    assert plan_deployment(config, SurveyedServer(), tmp_path / BACKUP, force=False, show=ignore).drops_nodes
+    with_cluster_nodes(Mock(staged=tmp_path, path=tmp_path / "none", manifest=Mock(drops_nodes=True)))
+    staged = load_for_other_host(config.file)
+    assert [node.host for node in staged.nodes] == ["127.0.0.1"] and staged.https == config.https
+    assert plan({"cluster.toml": text}, settings=b64encode(config.file.read_bytes()).decode()).drops_nodes

@@ -10,19 +10,22 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from connserver.admin.deploy import execution, machines
+from connserver.admin.deploy import execution, machines, upload
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy.cluster_settings import settings_digest, with_cluster_settings
 from connserver.admin.deploy.domain import Domain
+from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.server import outcome
-from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import MARKER, survey
 from connserver.admin.operations import ignore
-from connserver.cluster.states import CERTIFICATES
-from connserver.config import ClusterConfig, NodeConfig
+from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.config import ClusterConfig, LocalConfig, NodeConfig
 from connserver.config.load import load_for_other_host
 from connserver.config.schema import HttpsConfig
 from connserver.errors import ClusterError
+from tests.support.admin import VirtualClock
+from tests.support.status import process_status
 
 SETTINGS = """\
 [cluster]
@@ -183,8 +186,9 @@ def test_the_nodes_and_the_dsn_belong_to_the_cluster(own, names):
 def test_the_first_machine_does_not_report_the_certificate_of_another(monkeypatch):
     rows = [Mock(role=CERTIFICATES, node=name) for name in ("n1", "n2")]
     monkeypatch.setattr(outcome, "try_status", lambda admin: Mock(processes=rows))
-    monkeypatch.setattr(outcome, "read_settings", lambda folder: {"n1": None})
-    config = ClusterConfig(nodes=tuple(NodeConfig(name=row.node) for row in rows))
+    config = ClusterConfig(
+        nodes=tuple(NodeConfig(name=row.node) for row in rows), local=LocalConfig(node="n1")
+    )
     assert outcome._local_jobs(Mock(config=config)) == rows[:1]
 
 
@@ -203,3 +207,27 @@ def test_ssh_notices_a_dead_connection_and_passes_on_why_a_login_is_refused(monk
     with pytest.raises(ClusterError, match='login as the user "admin"'):
         survey(Server("root@server"), "vale")
     assert "-oServerAliveInterval=15" in start.call_args.args[0]
+
+
+def test_a_recovery_waits_for_a_lost_machine_only_once_and_names_the_remedy():
+    prepared = [Mock(facts=Facts(machines=3), server=Server(name)) for name in "abc"]
+    for each in prepared:
+        each.run.return_value = '{"is_serving": true}'
+    (lost := prepared[2]).run.side_effect = ConnectionLost("timeout")
+    with pytest.raises(ClusterError, match=r"does not answer on c\. .* an empty one in its place"):
+        upload.activate(prepared, Mock())
+    assert [call.args[0] for call in lost.run.call_args_list] == ["step", "observe"]
+    assert [each.discard.called for each in prepared] == [True, True, False]
+
+
+@pytest.mark.parametrize("second", ["", f"{outcome.NOT_TAKEN}: the disk is full"])
+def test_a_failed_backup_is_repeated_once_the_archive_is_back(monkeypatch, second):
+    problems, wait = [f"{outcome.NOT_TAKEN}: the archive is moving"], Mock()
+
+    def jobs(admin):
+        return [process_status(BACKUP, role=BACKUP, endpoint="today", reason=problems[-1])]
+
+    monkeypatch.setattr(outcome, "_local_jobs", jobs)
+    monkeypatch.setattr(outcome, "await_archive", wait)
+    monkeypatch.setattr(outcome, "_retry_jobs", lambda config: wait.called and problems.append(second))
+    assert outcome._await_backup(Mock(clock=VirtualClock()), "") == second
