@@ -231,11 +231,13 @@ class _NodeChange:
         self._follow()
         if self._removed:
             self._finish_removal()
-            self._say(f"{self._removed} was removed. If it is running, it shuts down automatically.")
+            was_running = self._is_running(self._removed)
+            fate = "It shuts down automatically" if was_running else "If it starts again, it serves nothing"
+            self._say(f"{self._removed} was removed. {fate}.")
             if self._list.active.local.node is not None:  # otherwise it ran on this machine
                 self._say(
                     "Its machine keeps the cluster's secrets and data until you delete the game's directory "
-                    "and the state directory there."
+                    "and the state directory there. `cs-cluster service remove` deletes its service."
                 )
 
     def _follow(self) -> None:

@@ -209,7 +209,7 @@ class ThisMachine:
         self._ensure_service()
         print("Applying the settings")
         # Restarts that a lost machine has left pending must not block an urgent update of the plugins.
-        is_optional = self._has_absent_node() and not self._installed.ask("apply", "--dry-run")["changes"]
+        is_optional = self._has_absent_node() and not self._installed.ask("apply", "--print")["changes"]
         with suppress(ClusterError) if is_optional else nullcontext():
             self._installed.run("apply", "--yes")
         require_certificate()
