@@ -5,6 +5,7 @@ The nodes coordinate the restart themselves (`gossip.settings`), so it continues
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
@@ -265,10 +266,9 @@ def _waiting(snapshot: Snapshot | None, reason: str, remaining: list[str], resta
     if restarting - {node.name for node in gone}:
         return Waiting(reason, READY_TIMEOUT_S)
     for node in gone:
-        problem = describe_absence(node)
-        if node.state == "dead" and (
-            problem in reason or node.name in restarting or remaining == [node.name]
-        ):
+        is_named = re.search(rf"\b{re.escape(node.name)}\b", reason)  # also as part of a process's name
+        if node.state == "dead" and (is_named or node.name in restarting or remaining == [node.name]):
+            problem = describe_absence(node)
             return Waiting(reason if problem in reason else problem, DEAD_TIMEOUT_S)
     return Waiting(reason, STALL_TIMEOUT_S)
 

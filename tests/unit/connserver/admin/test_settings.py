@@ -153,6 +153,13 @@ def test_a_node_that_dies_during_its_restart_soon_ends_the_wait(cluster: FakeClu
     assert cluster.clock.monotonic() - started < settings.STALL_TIMEOUT_S
 
 
+def test_a_wait_for_the_process_of_a_dead_node_names_the_remedy(cluster: FakeCluster) -> None:
+    cluster.workers["n1"]["state"], cluster.states["n1"] = "unknown", "dead"
+    cluster.uses["n2"]["waits"] = "g-n1 is unknown"
+    with pytest.raises(ClusterError, match="node n1 is dead; start it, or replace it"):
+        change(cluster, NEW)
+
+
 def test_a_superseded_change_is_an_error(cluster: FakeCluster) -> None:
     def other_change(node: str) -> None:
         cluster.number += 1
