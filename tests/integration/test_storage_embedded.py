@@ -193,7 +193,7 @@ def test_any_folder_name_works(new_state: Path, name: str) -> None:
         try:
             dsn = server.start()
             assert answers(dsn)
-            folder = Path(server._sockets)
+            folder = Path(server.sockets)
             assert len(os.fsencode(folder)) < 80
         finally:
             server.stop()
@@ -308,7 +308,7 @@ def test_unrelated_processes_are_not_terminated(
     pid_file = server._data / "postmaster.pid"
     try:
         for pid in (other.pid, stranger.pid):  # they have reused the pids that were ours before a crash
-            pid_file.write_text(f"{pid}\n{server._data}\n1\n5432\n{server._sockets}\n\n  1 1\nready   \n")
+            pid_file.write_text(f"{pid}\n{server._data}\n1\n5432\n{server.sockets}\n\n  1 1\nready   \n")
             shutil.chown(pid_file, server._account.uid, server._account.gid)
             assert answers(server.start())
             assert server.pid != pid

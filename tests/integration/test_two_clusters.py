@@ -62,6 +62,10 @@ def test_production_survives_a_staging_cluster_with_its_database(postgres: str) 
         assert staging.down() == 0
         again = production.cli("recover", "--all", "--from", "n1", "--yes")
         assert again.returncode == 0, again.stderr
-        wait_for("the archive", lambda: production.status()["storage"] == {"state": "ok", "lag_ops": 0}, 30)
+        wait_for(
+            "the archive",
+            lambda: production.status()["storage"] == {"state": "ok", "lag_ops": 0, "node": ""},
+            30,
+        )
         wait_for("the end of the alert", lambda: not production.status()["alerts"], 30)
         assert production.down() == 0

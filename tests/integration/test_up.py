@@ -73,7 +73,7 @@ def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
         "disks",
         "database",
     }
-    assert set(status["storage"]) == {"state", "lag_ops"}
+    assert set(status["storage"]) == {"state", "lag_ops", "node"}
     for part, keys in STATUS_KEYS.items():
         assert status[part]
         assert all(set(row) == keys for row in status[part]), part

@@ -46,7 +46,7 @@ def status(leaders: Iterable[str] = ("n1", "n2", "n3", "n1"), clients: int = 334
             {"id": at, "primary": leader, "state": "ready", "members": members, "changes_per_s": 40.0 * at}
             for at, leader in enumerate(leaders)
         ],
-        "storage": {"state": "ok", "lag_ops": 12, "error": ""},
+        "storage": {"state": "ok", "lag_ops": 12, "error": "", "node": "", "is_current": True},
         "alerts": [],
         "operations": [],
     }
