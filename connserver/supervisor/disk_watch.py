@@ -98,9 +98,12 @@ class DiskWatch:
 
         trends, days = self._trends, self._config.storage.history_days
         with connect(self.dsn, "disk", BOUNDS) as connection, storage_errors(self.dsn):
-            budget, room = self._budget(sum(each.size for each in read_segments(connection)))
+            before = read_segments(connection)
+            budget, room = self._budget(sum(each.size for each in before))
             is_trimmed = may_trim and self._is_own(connection) and self._trim(connection, budget, room)
             segments = read_segments(connection)
+            if self.is_local and segments[-1].name != before[-1].name:
+                connection.execute("CHECKPOINT")  # or `storage free` could not find the new segment's files
             ((size,),) = connection.execute("SELECT pg_database_size(current_database())")
             history = sum(each.size for each in segments)
             reader = find_reader(connection) if history > budget else ""

@@ -261,3 +261,11 @@ def test_a_budget_without_a_retention_is_noted(tmp_path: Path) -> None:
         "set history_days" in unused_budget(configured(tmp_path, history_days=0, history_max_bytes=MB)).note
     )
     assert not unused_budget(configured(tmp_path, history_max_bytes=MB)).note
+
+
+def test_a_new_segment_of_the_embedded_database_is_followed_by_a_checkpoint(archive, tmp_path):
+    archive.play(80)
+    before = archive.connection.execute("SELECT pg_current_wal_insert_lsn()").fetchone()
+    Host(archive, tmp_path, history_max_bytes=4 * MB).check()
+    query = "SELECT redo_lsn > %s::pg_lsn FROM pg_control_checkpoint()"
+    assert archive.connection.execute(query, before).fetchone() == (True,)
