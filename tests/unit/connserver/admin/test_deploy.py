@@ -278,6 +278,7 @@ def test_failed_deployments_leave_only_one_environment_behind(tmp_path: Path) ->
     assert {path.name for path in tmp_path.iterdir()} == {"serving", "failed again"}
 
 
+@pytest.mark.linux("a server with a domain")
 def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, capsys):
     write(tmp_path, GAME | {"plugin/main.py": "import nosuchlib"})
     with pytest.raises(ClusterError):
