@@ -49,9 +49,9 @@ def deploy_command(
     --production`, and starts the game as a systemd service. HTTPS and backups follow from [https] and
     [backup] in cluster.toml. USER is root, or can use sudo without a password.
 
-    Later deployments update what has changed while players stay logged in. If a step fails, the previous
-    version keeps serving. The server's game data and secrets are never replaced. The command can be
-    interrupted and repeated.
+    Later deployments update what has changed while players stay logged in. If a step fails, the command
+    returns to the previous version as far as the game data allows, and says which one is serving. The
+    server's game data and secrets are never replaced. The command can be interrupted and repeated.
 
     With three machines, any one may fail. An empty machine joins the others, and replaces one that is down
     and left out. No other machine is ever removed.

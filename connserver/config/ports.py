@@ -2,7 +2,7 @@
 
 A node uses `gossip_port`, the next port, and one port for each partition group's worker. Every process
 computes them from cluster.toml alone, and two nodes on one machine never get the same port. A group keeps its
-ports when splits add more groups.
+ports when splits add more groups. An embedded PostgreSQL that several machines share needs one more port.
 """
 
 from __future__ import annotations

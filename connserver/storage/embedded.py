@@ -7,7 +7,7 @@ Invariants:
   `kill -9` is terminated by the next start. On Windows, a job object ends it.
 * A data directory is renamed into place only when it is complete.
 * Other users cannot reach the sockets, whose directory has mode 0700. Without Unix sockets, it has
-  the password instead; see `loopback`.
+  the password instead; see `loopback`. For several machines, it has the TLS key; see `network`.
 """
 
 from __future__ import annotations
