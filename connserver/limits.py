@@ -238,6 +238,18 @@ CALLBACK_SENDS_BYTES = 8 << 20
 entry, and messages to users are in it twice."""
 CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
+SEARCH_PAGE_ITEMS = 100
+"""Items on one page of `ctx.objects.search`."""
+SEARCH_PAGE_BYTES = 64 << 10
+"""Packed size of the items at which a page ends early."""
+SEARCH_TEXT_BYTES = 128
+"""The part of a text that a search uses for prefixes, ranges and the order. Equality uses all of it."""
+SEARCH_TIMEOUT_S = 10.0
+"""Time after which a search fails unless all groups have answered."""
+SEARCHES_PER_USER = 8
+"""Searches that one user's calls can have running in one group."""
+SEARCHES_PER_GROUP = 256
+"""Searches that the handlers of one group can have running."""
 BORROWED_OBJECTS = 16
 """Objects that one transaction can borrow, besides `me`."""
 HANDLER_CHUNKS = 64

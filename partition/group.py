@@ -38,6 +38,7 @@ from partition.features.inputs.requests import InputRequests
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.services import RoomServices
 from partition.features.scheduling.scheduler import Scheduler
+from partition.features.search.searches import Searches
 from partition.features.sessions.builtins import describe_builtins
 from partition.features.sessions.client_calls import ClientCalls
 from partition.features.sessions.held_calls import HeldCalls
@@ -125,6 +126,7 @@ class Group:
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.jobs = Jobs(core, background)
+        self.searches = Searches(core, secret)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
         self.input_replies = InputReplies(dispatcher, core.turn, core.rejections)
@@ -162,6 +164,7 @@ class Group:
             held_calls=self.held,
             http_answers=self._http_answers,
             jobs=self.jobs,
+            searches=self.searches,
         )
         self.secrets = PluginSecrets(core.objects, core.first_partition, host.decrypt)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
@@ -191,7 +194,7 @@ class Group:
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
-            self.secrets, self.worlds, self.jobs,
+            self.secrets, self.worlds, self.jobs, self.searches,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
@@ -294,6 +297,7 @@ class Group:
         self.rejections.plugins_changed(plugins)
         self.transients.convert()
         self.jobs.plugins_changed(former)
+        self.searches.responder.plugins_changed()
         self.sync.followed_fields.load()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()

@@ -140,6 +140,12 @@ class PluginCommands:
             reason = f"another plugin change is in progress on this worker: {TRY_AGAIN}"
             self._refuse(message, Retryable(reason))
 
+    def complete_indexes(self) -> None:
+        """Build the search indexes of a state that has been loaded. Only searches wait for that."""
+        backup = self._backup()
+        if backup is not None and backup.store.read_search_indexes(INDEX_BATCH_OBJECTS):
+            self._loop.call_soon(self.complete_indexes)
+
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
         self._expire_check()  # of its time as the primary, which would keep the old version in memory
@@ -179,7 +185,7 @@ class PluginCommands:
                 await self._change(command, request, change)
                 return
             if isinstance(request, PreloadPluginChange):
-                plan = await self._preload(request, change)
+                plan = await self._preload(command, request, change)
             else:
                 self._forget_check()
                 self._unload()  # an abandoned version must not count against this one's memory
@@ -197,16 +203,16 @@ class PluginCommands:
             self._running = None
             if self._unload_timer is None:  # later, because an exception still refers to the version
                 self._unload_timer = self._loop.call_later(0, self._unload)
-            backup = self._backup()
-            if backup is not None:
-                backup.store.drop_unused_indexes()
 
-    async def _preload(self, request: PreloadPluginChange, change: PluginChange) -> PlannedChange:
+    async def _preload(
+        self, command: PolledCommand, request: PreloadPluginChange, change: PluginChange
+    ) -> PlannedChange:
         """A primary also catches up with its writes, so that harm is found before any group switches."""
         check = await self._checked(change) if self._active() else None
         plan = check.plan if check else await self._untested_plan(change)
         new = await self._import(plan)
         if check is not None:
+            await self._read_indexes(new.table.kinds, command)
             await check.scan.catch_up(plan, new.table, is_last=False)
             check.scan.conclude(plan, request.accepted)
             check.preloaded, check.beside = new, self._versions.current.packages
@@ -221,7 +227,7 @@ class PluginCommands:
             new, self._imported = check.preloaded, plan.plugin_set.digests
         else:
             new = await self._import(plan)
-        await self._read_indexes(new.table.kinds, self._memory)
+        await self._read_indexes(new.table.kinds, command)
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
         message, active = await command.finish(), self._active()
@@ -249,6 +255,8 @@ class PluginCommands:
         """Free the versions that the group does not use."""
         if self._check and self._check.plan.plugin_set.digests - self._versions.current.plugin_set.digests:
             self._check.preloaded = None
+        if (backup := self._backup()) is not None:
+            backup.store.drop_unused_indexes()
         self._versions.drop_unused()
         if self._imported:
             free_unloaded_plugins()
@@ -260,19 +268,23 @@ class PluginCommands:
             raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
         return backup.store
 
-    async def _read_indexes(self, kinds: Kinds, memory: MemoryLimit | None = None) -> None:
+    async def _read_indexes(self, kinds: Kinds, command: PolledCommand | None = None) -> None:
         """Build new indexes in small steps, so that the first lookup does not block the worker.
 
-        With `memory`, raises PluginLoadError if they do not fit, before an allocation can fail.
+        For a `command`, raises PluginLoadError if they do not fit, before an allocation can fail.
         """
-        while (backup := self._backup()) is not None and backup.store.read_indexes(
-            kinds, INDEX_BATCH_OBJECTS
+        memory, started = self._memory if command else None, self._loop.time()
+        while (backup := self._backup()) is not None and (
+            backup.store.read_indexes(kinds, INDEX_BATCH_OBJECTS)
+            or backup.store.read_search_indexes(INDEX_BATCH_OBJECTS, kinds)
         ):
             if memory is not None and memory.is_nearly_exhausted():
                 raise PluginLoadError(
                     f"the plugin's new indexes do not fit into the worker's {memory.limit >> 20} MiB; raise "
                     "`worker_memory_mb` in `[limits]` and run `cs-cluster apply` first; nothing was changed"
                 )
+            if command is not None:
+                command.report(f"building indexes for {self._loop.time() - started:.0f} s")
             await asyncio.sleep(0)
 
     async def _untested_plan(self, change: PluginChange) -> PlannedChange:

@@ -315,6 +315,7 @@ class Worker:
             self._attach()
             self._gossip.report_now()
         self._lifeline.ready(self._listener.endpoint)
+        self._plugin_commands.complete_indexes()
 
     # --- the role ---
 

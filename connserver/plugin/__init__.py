@@ -12,6 +12,7 @@ from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.objects import Object, sensitive, transient
+from connserver.protocol.pages import Page
 from connserver.protocol.references import Ref
 
 __all__ = [
@@ -25,6 +26,7 @@ __all__ = [
     "Member",
     "Object",
     "Objects",
+    "Page",
     "Plugin",
     "Ref",
     "Reply",

@@ -443,13 +443,42 @@ class Objects(ABC):
         """Return the objects of a kind in this partition, ordered by a field and then by ID.
 
         * `where`: conditions that must all hold, such as `{"item": "axe", "price <=": 100}`. A field's name
-          alone tests equality; add `<`, `<=`, `>` or `>=` for a range.
+          alone tests equality; add `<`, `<=`, `>` or `>=` for a range, or `starts` for a prefix in any case.
+          A nested field is written as `"card.design"`.
         * `order_by`: a field, such as `"price"`, or `"-price"` for descending order.
         * `limit`: the maximum number of objects.
         * `after`: for the next page, the last object's value and ID: `(last.price, last.ref)`.
 
         The query sees changes made earlier in this handler. It is fast if `order_by` and the fields that are
-        tested for equality are indexed. See the [queries reference](queries.md).
+        in `where` are indexed. See the [queries reference](queries.md).
+        """
+
+    @abstractmethod
+    def search(
+        self,
+        kind: type[K],
+        /,
+        *,
+        where: Mapping[str, Any] | None = None,
+        order_by: str,
+        limit: int = 20,
+        after: str | None = None,
+        show: Callable[[K, Context], Any],
+        then: Callback | None = None,
+        **arguments: Any,
+    ) -> Reply[Any]:
+        """Search the objects of a kind in the whole cluster, after this handler has committed.
+
+        The result is a `Page`. Return the `Reply` to send it to the client, or receive it in `then`.
+
+        * `where`, `order_by`: as in `query`. The kind must list their fields in its `search`.
+        * `limit`: the maximum number of items, up to 100.
+        * `after`: for the next page, the `next` of the previous one.
+        * `show`: a method of the kind, such as `Lot.offer` for `def offer(self, ctx)`. It returns the item
+          for one object, and must change nothing. The page contains nothing else of the object.
+        * `then`: as in `ctx.call`. It gets the other arguments, and a `Result[Page[…]]`.
+
+        See [Searching](../search.md) and the [queries reference](queries.md#searches).
         """
 
     @abstractmethod

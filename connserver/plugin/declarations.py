@@ -36,6 +36,7 @@ class KindDeclaration:
     undo: UndoPolicy = "reverse"
     is_user: bool = False
     fixed: Mapping[str, Any] = field(default_factory=dict)
+    search: tuple[tuple[str, ...], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -120,6 +120,7 @@ class Plugin:
         schema: int = 1,
         index: Iterable[str] = (),
         unique: Iterable[str] = (),
+        search: Iterable[str | tuple[str, ...]] = (),
         undo: UndoPolicy = "reverse",
         fixed: Mapping[str, Any] | None = None,
     ) -> Callable[[C], C]:
@@ -138,6 +139,8 @@ class Plugin:
         * `unique`: fields whose values must be unique among the objects of this kind within one partition.
           Duplicates that were stored before the field became unique stay until they are changed.
           None is exempt. A duplicate is rejected with the error `conflict`.
+        * `search`: the fields by which `ctx.objects.search` finds objects in the whole cluster, such as
+          `["price", "card.design"]`. A tuple of fields adds a [compound index](queries.md#cost-of-a-search).
         * `undo`: how `cs-cluster undo` treats objects of this kind. `"reverse"` reverses their changes.
           `"skip"` leaves them as they are and reverses the rest of the action. With `"protect"`, an action
           that changed one stays whole unless the operator asks otherwise.
@@ -165,6 +168,9 @@ class Plugin:
                     schema=schema,
                     index=as_names(index),
                     unique=as_names(unique),
+                    search=tuple(
+                        filter(None, map(as_names, [search] if isinstance(search, str) else search))
+                    ),
                     undo=undo,
                     is_user=user,
                     fixed=dict(fixed or {}),
@@ -192,6 +198,7 @@ class Plugin:
         schema: int = 1,
         index: Iterable[str] = (),
         unique: Iterable[str] = (),
+        search: Iterable[str | tuple[str, ...]] = (),
         undo: UndoPolicy = "reverse",
     ) -> Callable[[R], R]:
         """Register a subclass of `RoomObject` as a room kind, which clients join by name.
@@ -226,7 +233,7 @@ class Plugin:
           `ctx.room("team:red").join(user)`.
         * `create=False`: clients cannot create a room by joining its name. This keeps players out of an empty
           `"match:k3f9"` after that match has ended, and a mistyped name is refused with `closed`.
-        * `schema`, `index`, `unique` and `undo`: as in `@plugin.kind`.
+        * `schema`, `index`, `unique`, `search` and `undo`: as in `@plugin.kind`.
 
         Room kinds can inherit from a common base class or from each other, including their `@method` and
         `@every` handlers. An overriding method keeps the inherited declaration; assigning None (`go = None`)
@@ -251,7 +258,7 @@ class Plugin:
                 open=open,
                 create=create,
             )
-            self.kind(name, schema=schema, index=index, unique=unique, undo=undo)(cls)
+            self.kind(name, schema=schema, index=index, unique=unique, search=search, undo=undo)(cls)
             self.rooms.append(declared)
             return cls
 

@@ -28,6 +28,7 @@ from connserver.protocol.constraints import Constraint, is_pydantic_field, read_
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.introspection import cache_built_in, is_built_in
 from connserver.protocol.model import Value
+from connserver.protocol.pages import Page, PageItem
 from connserver.protocol.plain_values import is_value_class, plain_member, scalar_of, to_plain
 
 NO_DEFAULT: Final = object()
@@ -176,6 +177,7 @@ _PRIMITIVES: Final[dict[Any, Primitive]] = {
     "Value": Primitive("any"),
     typing.ForwardRef("Value"): Primitive("any"),
     ObjectId: Primitive("id"),
+    PageItem: Primitive("any"),
 }
 _ANY: Final = Primitive("any")
 _PLAIN_CLASSES: Final = {"text": str, "integer": int, "number": float, "bytes": bytes, "reference": str}
@@ -280,6 +282,8 @@ def _union(annotation: Any, options: tuple[Type, ...]) -> Type:
 
 
 def _container(annotation: Any, cls: Any, inner: tuple[Type, ...]) -> Type | None:
+    if cls is Page:
+        return _page(inner[0])
     if cls is tuple:
         if annotation is tuple:
             return TupleOf((_ANY,), repeats=True, cls=tuple)
@@ -297,6 +301,11 @@ def _container(annotation: Any, cls: Any, inner: tuple[Type, ...]) -> Type | Non
         advice = "a set needs a hashable type for its items, such as str, a tuple or a frozen dataclass"
         return Unknown(annotation, advice)
     return ListOf(item, cls=_SEQUENCES[cls])
+
+
+def _page(item: Type) -> Record:
+    members = Member("items", ListOf(item)), Member("next", read_annotation(str | None))
+    return Record(f"{item.name if isinstance(item, Record) else ''}Page", members, cls=Page)
 
 
 def _is_key(type_: Type) -> bool:

@@ -70,6 +70,7 @@ from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.notifications import has_no_answer
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, take_option
+from partition.callbacks.searches import SEARCH
 from partition.objects.decoded_fields import encode_fields
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
@@ -572,7 +573,7 @@ class RunContext(Context):
     def only_notifies(self, reply: Reply) -> bool:
         """Whether a reply is that of a `ctx.call` whose method evidently has no answer."""
         call = next((self.effects[at] for issued, at in self._replies or () if issued is reply), None)
-        if not isinstance(call, Call) or call.then:
+        if not isinstance(call, Call) or call.then or call.method == SEARCH:
             return False
         method = self.plugins.internals[call.method]
         cls = method.signature.me
@@ -584,7 +585,7 @@ class RunContext(Context):
         replies = self._replies or []
         position = next((at for issued, at in replies if issued is reply), None)
         call = None if position is None else self.effects[position]
-        if position is None or not isinstance(call, Call) or call.then:
+        if position is None or not isinstance(call, Call) or call.then or call.method == SEARCH:
             raise ValueError("an export can contain only the Reply of a ctx.call without `then`")
         del self.effects[position]
         self._replies = [(issued, at - (at > position)) for issued, at in replies if issued is not reply]

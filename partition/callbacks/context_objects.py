@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OR_BORROW, AdvisesAsking, InvalidName, WrongPartition
 from connserver.limits import USER_NAME_CHARS
-from connserver.plugin.context import Objects, Target
+from connserver.plugin.context import Callback, Context, Objects, Target
+from connserver.plugin.results import Reply
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
 from connserver.protocol.names import composed
 from connserver.protocol.objects import Object
+from connserver.protocol.records import pack_record
 from connserver.protocol.references import Ref
 from connserver.world import Entity, Instance
+from partition.callbacks.effects import Call
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.searches import SEARCH, checked_search
+from partition.objects.field_paths import require_field
 from partition.objects.kinds import USER, Kind
-from partition.objects.queries import Query, require_field
+from partition.objects.queries import Query
 from partition.objects.references import oid_of
 
 if TYPE_CHECKING:
@@ -30,6 +36,7 @@ ENTITY_ACCESS: Final = AdvisesAsking(
     "ctx.objects cannot reach entities, because they move between partitions; use spawn, find and neighbors "
     f"of an entity, or call it with ctx.call; {OR_BORROW}"
 )
+FEW_USERS: Final = "ctx.objects.query sees only the users of one partition; find all with ctx.objects.search"
 
 
 class RunObjects(Objects):
@@ -107,8 +114,45 @@ class RunObjects(Objects):
         after: tuple[Any, Target] | None = None,
     ) -> list[K]:
         self._context.require_open()
-        query = Query(self._transaction, self._kind(kind), where or {})
+        declared = self._kind(kind)
+        if declared.name == self._plugins.user_kind and not self._plugins.has_queried_users:
+            self._plugins.has_queried_users = True
+            self._context.log.warning(FEW_USERS, method=self._context.method.name)
+        query = Query(self._transaction, declared, where or {})
         return cast("list[K]", query.page(order_by, limit, after))
+
+    def search(
+        self,
+        kind: type[K],
+        /,
+        *,
+        where: Mapping[str, Any] | None = None,
+        order_by: str,
+        limit: int = 20,
+        after: str | None = None,
+        show: Callable[[K, Context], Any],
+        then: Callback | None = None,
+        **arguments: Any,
+    ) -> Reply[Any]:
+        context = self._context
+        context.require_level(FeatureLevel.UPDATES)
+        search = checked_search(self._kind(kind), where or {}, order_by, limit, after, show)
+        continuation = context.continuation(then)
+        if continuation is None and arguments:
+            raise TypeError(f"ctx.objects.search: unknown argument `{min(arguments)}`")
+        packed = context.checked_arguments(continuation, None, arguments) if continuation else {}
+        reply = context.next_reply()
+        context.add(
+            Call(
+                target=0,
+                origin=context.me or 0,
+                method=SEARCH,
+                arguments={**packed, SEARCH: pack_record(search)},
+                then=continuation.name if continuation else "",
+                deferred=False,
+            )
+        )
+        return reply
 
     def named(self, kind: type[K], name: str, /) -> Ref[K]:
         oid = self._named_id(self._kind(kind), name)

@@ -28,6 +28,7 @@ from connserver.world.intents import INTENT, PURPOSE
 from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
 from partition.callbacks.legacy import adapt_field
+from partition.callbacks.searches import check_searchable
 from partition.callbacks.signatures import type_hints
 from partition.callbacks.world_kinds import with_world_options
 from partition.objects.decoded_fields import DecodedField
@@ -60,6 +61,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
             declared.source.refuse(
                 f"kind {declared.name}: `index` or `unique` names {name!r}, which is not a field of it; "
                 f"its fields: {', '.join(fields) or 'none'}"
+                + ("; only `search` can name a nested field" if "." in name else "")
             )
         if fields[name].transient or fields[name].type.container:
             declared.source.refuse(
@@ -91,7 +93,12 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         down=_migrations(plugin, declared, down=True),
         undo=declared.undo,
         fixed=declared.fixed,
+        search=declared.search,
     )
+    try:
+        check_searchable(kind)
+    except TypeError as error:
+        declared.source.refuse(f"`search`: {error}")
     for field in fields.values():
         if field.codec is not None:
             setattr(cls, field.name, DecodedField(declared.name, field, _default(cls, field.name)))

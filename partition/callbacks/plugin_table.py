@@ -315,6 +315,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
     stored_backgrounds: dict[str, str] = field(default_factory=dict)
     """The names under which the jobs of renamed background functions are stored."""
+    has_queried_users: bool = False
+    """Whether the warning about `ctx.objects.query` on users has been logged."""
     _call_names: dict[Method, str] = field(default_factory=dict)
     _called: dict[str, Method] = field(default_factory=dict)
 

@@ -109,6 +109,12 @@ CHECK: Final = Policy(
     admits=True,
 )
 LOGIN: Final = replace(CHECK, from_client=True, is_resent=True)
+SHOW: Final = _exception(
+    replace(CHECK, is_stored=False),
+    "A search's `show`",
+    "It has no connection that could hold it, so its search fails.",
+    when_blocked=WhenBlocked.SKIP,
+)
 
 # --- stored work, which nobody would repeat ---
 

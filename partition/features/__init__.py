@@ -7,6 +7,7 @@ Start with `core`, the services that all subpackages share. `host` is what the w
 * `inputs`, `sync`: the real-time path, from a player's input to state updates.
 * `worlds`: zones and entities.
 * `scheduling`: periodic tasks, sweeps, and the order of timed work.
+* `search`: queries across all groups.
 * `background`: functions on threads, and durable jobs.
 * `http`, `administration`: requests from HTTP clients and from operators.
 * `faults`: quarantine for code that crashes or hangs workers.

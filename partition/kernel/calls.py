@@ -26,6 +26,7 @@ from partition.callbacks.effects import Call, Caller, Outcome
 from partition.callbacks.invocation import Invocation, stored_call
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import Method, is_client_call
+from partition.callbacks.searches import SEARCH
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.footprints import compensates, footprint_of, has_committed
@@ -101,6 +102,8 @@ class Calls:
         """A result has arrived that is not addressed to a continuation."""
         self.borrowing: Signal[[Method, CallObject, Call, PendingRequest | None]] = Signal()
         """A call must collect the objects that its method borrows."""
+        self.searching: Signal[[Call, Caller, PendingRequest | None]] = Signal()
+        """A call stands for `ctx.objects.search`."""
         self._objects = objects
         self._router = router
         self._outcomes = outcomes
@@ -172,6 +175,9 @@ class Calls:
         question = request if call.deferred else None
         if is_client_call(call.method):  # a transaction, which replies by itself
             self._send(call, caller, 0, question)
+            return
+        if call.method == SEARCH:
+            self.searching.emit(call, caller, question)
             return
         stored = {name: value for name, value in call.arguments.items() if name not in call.sensitive}
         oid = self.wait(call.origin, call.then, stored if call.then else {}, caller, question)

@@ -43,6 +43,7 @@ class Turn(Struct):
     * `opened`: the serials of streams from other groups that start with such a confirmation.
     * `replies`: replies to admin requests.
     * `reads`: whether the outputs may reveal the group's state.
+    * `answers_query`: a volatile message has state that another group will take as current.
     * `after_commit`: starts the work outside the cluster that the entry records.
     """
 
@@ -53,6 +54,7 @@ class Turn(Struct):
     opened: list[int] = field(default_factory=list)
     replies: list[AdminReply] = field(default_factory=list)
     reads: bool = True
+    answers_query: bool = False
     after_commit: Sequence[Callable[[], None]] = ()
 
     @property
@@ -67,7 +69,7 @@ class Turn(Struct):
         """Whether the turn sends state that it has read (replies, errors, events), which must not be
         stale.
         """
-        return bool(self.replies) or (
+        return bool(self.replies or self.answers_query) or (
             self.reads and not all(UNLOGGED_OUTPUTS.issuperset(batch.kinds) for batch in self.outputs)
         )
 
@@ -95,6 +97,7 @@ class TurnBuilder(Struct):
     * `causes`: why objects have changed, or None if no history is recorded.
     * `writes`: the total number of images added, across all turns.
     * `is_due`: the turn has writes that must not be delayed any further.
+    * `answers_query`: see `Turn`.
     * `replies`: replies to admin requests.
     """
 
@@ -106,6 +109,7 @@ class TurnBuilder(Struct):
     causes: Causes | None = None
     writes: int = 0
     is_due: bool = False
+    answers_query: bool = False
     replies: list[AdminReply] = field(default_factory=list)
     _images: dict[int, Image] = field(default_factory=dict)
     _outputs: dict[int, OutputBatch] = field(default_factory=dict)
@@ -272,5 +276,7 @@ class TurnBuilder(Struct):
         if self._after_commit:
             turn.after_commit, self._after_commit = self._after_commit, []
         self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}
+        if self.answers_query:
+            turn.answers_query, self.answers_query = True, False
         self._reads, self.is_due, self.size = False, False, 0
         return turn

@@ -58,6 +58,7 @@ from partition.messages.operations import (
     WriteBack,
 )
 from partition.messages.pending_requests import PendingRequest
+from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
 from partition.messages.world_operations import (
     CallEntity,
     ChunkReplicas,
@@ -89,7 +90,7 @@ Known: TypeAlias = (
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | StartFlight | SetOwnership | OwnerMissing
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
-    | RoomHook | ObjectDeleted | BacklogFull
+    | RoomHook | ObjectDeleted | BacklogFull | SearchPartitions | Matches | CursorKeyWanted | CursorKey
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
 )  # fmt: skip

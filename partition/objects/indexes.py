@@ -17,7 +17,7 @@ query that needs it, so that backups and games without such queries have none.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any
@@ -307,13 +307,15 @@ class KindIndex:
             return self._images.ids_in(self.stored_as, partition)
         return set.intersection(*[self.holders(name, value, partition) for name, value in equal.items()])
 
-    def order(self, name: str, equal: Mapping[str, Any], partition: int) -> Order:
-        """The objects of `holders_of_all`, sorted by a field."""
+    def order(
+        self, name: str, equal: Mapping[str, Any], partition: int, oids: Iterable[int] | None = None
+    ) -> Order:
+        """The objects of `holders_of_all`, or only some `oids` of them, sorted by a field."""
         while self._marked or self._unlisted:
             self.read(MARKED_OBJECTS)
         names = sorted(equal)
         columns, scope = tuple(map(self.fields.index, (name, *names))), (partition, *map(equal.get, names))
-        order = self._orders.get(columns, {}).get(scope)
+        order = self._orders.get(columns, {}).get(scope) if oids is None else Order(oids)
         if order is None:
             order = Order(self.holders_of_all(equal, partition))
             if len(order) > FEW_IDS:  # or clients could fill the memory by asking for values that nothing has

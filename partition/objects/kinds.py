@@ -174,6 +174,8 @@ class Kind(Struct, eq=False):
     undo: UndoPolicy = "reverse"
     fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
+    search: tuple[tuple[str, ...], ...] = ()
+    """The paths of each index for `ctx.objects.search`."""
     is_tracked: bool = False
     """Whether the changes of its objects are reported in `Store.changed_entities`."""
     visible: frozenset[str] = frozenset()
@@ -232,7 +234,7 @@ class Kind(Struct, eq=False):
         self.containers = tuple(
             field.name for field in fields if field.type.container and not field.transient
         )
-        self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
+        self.declaration = {crc32(field.name.encode()): self.checksum(field) for field in fields}
         self.scalar_checks = {
             field.name: field.type.check
             for field in fields
@@ -263,7 +265,8 @@ class Kind(Struct, eq=False):
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
 
-    def _checksum(self, field: Field) -> int:
+    def checksum(self, field: Field) -> int:
+        """Return a checksum of a field's declaration."""
         declared = field.type.name, field.type.members, field.transient, field.name in self.unique
         return crc32(repr(declared).encode())
 
@@ -586,6 +589,10 @@ class Kinds(Struct, eq=False):
     def indexed(self) -> list[Kind]:
         """The kinds with indexes."""
         return [kind for kind in self.by_class.values() if kind.index or kind.unique]
+
+    def searchable(self) -> list[Kind]:
+        """The kinds with search indexes."""
+        return [kind for kind in self.by_class.values() if kind.search]
 
     def of_class(self, cls: type[Object]) -> Kind:
         """The kind declared for a class; TypeError if there is none."""

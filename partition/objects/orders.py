@@ -65,6 +65,12 @@ class Order:
         positions = range(bisect_right(keys, low), bisect_left(keys, high))
         return (key for key, _ in groupby(map(keys.__getitem__, positions[:: -1 if descending else 1])))
 
+    def ids(self, low: Key, high: Key) -> tuple[int, Iterator[int]]:
+        """Return about how many objects lie between two exclusive bounds, and their ids."""
+        keys = self._sorted()
+        positions = range(bisect_right(keys, low), bisect_left(keys, high))
+        return len(positions), map(itemgetter(2), map(keys.__getitem__, positions))
+
     def _sorted(self) -> list[Key]:
         if not self._is_sorted:
             with suppress(TypeError):  # the values have several ranks

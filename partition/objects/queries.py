@@ -11,71 +11,95 @@ from decimal import Decimal
 from heapq import merge
 from itertools import islice
 from math import inf
+from operator import itemgetter
 from typing import Any, Final
 
 from connserver.protocol.objects import Object
 from connserver.protocol.plain_values import builtin_scalar
+from partition.objects.conditions import EQUALS, STARTS, check_operand, folded, split_condition, split_order
 from partition.objects.decoded_fields import encode_fields
-from partition.objects.kinds import REQUIRED, Kind
-from partition.objects.orders import EVERYTHING, UNORDERED, Key, key_of
+from partition.objects.field_paths import FieldPath, field_path
+from partition.objects.kinds import NAME, REQUIRED, Kind
+from partition.objects.orders import EVERYTHING, Key, Order, key_of
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
 _BOUND_IDS: Final = {"<": -inf, "<=": inf, ">": inf, ">=": -inf}
 """For each operator, the id that puts its bound before or after all objects with an equal value."""
 
+SORTED_OBJECTS = 1_000
+"""A range with at most this many objects is sorted for each query."""
+LOAD_COST = 200
+"""Loading and testing an object takes as long as listing this many ids."""
+
 
 class Query:
     """The objects that meet some conditions, such as `{"item": "axe", "price <": 5}`. Read it once."""
 
-    __slots__ = ("_equal", "_kind", "_lookups", "_ranges", "_store", "_transaction", "_used")
+    __slots__ = (
+        "_equal",
+        "_kind",
+        "_lookups",
+        "_paths",
+        "_prefixes",
+        "_ranges",
+        "_store",
+        "_transaction",
+        "_used",
+    )
 
     def __init__(self, transaction: Transaction, kind: Kind, conditions: Mapping[str, Any]) -> None:
         self._transaction = transaction
         self._kind = kind
+        self._store, self._used = transaction.begin_query(kind)
+        self._paths: dict[str, FieldPath] = {}
+        """Those that are not simply an attribute of an object."""
         self._equal: dict[str, Any] = {}
         self._lookups: dict[str, Any] = {}
         """The part of `_equal` that is about indexed fields."""
         self._ranges: dict[str, tuple[Key, Key]] = {}
         """Field → its exclusive bounds."""
-        for name, given in conditions.items():
-            value = given.ref if isinstance(given, Object) else given
-            if name not in kind.fields:
-                self._add_bound(name, value)
+        self._prefixes: dict[str, str] = {}
+        for condition, given in conditions.items():
+            name, operator = (condition, EQUALS) if condition in kind.fields else split_condition(condition)
+            value = self._comparable(name, given)
+            if operator != EQUALS:
+                check_operand(condition, operator, value)
+                self._add_bound(name, operator, value)
                 continue
-            value = self._equal[name] = self._comparable(name, value)
+            self._equal[name] = value
             if name in kind.index or name in kind.unique:
                 self._lookups[name] = value
-        self._store, self._used = transaction.begin_query(kind)
-        if containers := tuple(name for name in kind.codecs if name in self._equal):
-            for live in filter(None, map(transaction.peek, self._used)):
-                encode_fields(kind, live, containers)
 
-    def _comparable(self, name: str, value: Any) -> Any:
+    def _resolve(self, name: str) -> FieldPath:
+        """Prepare for reading a field with `_attributes`. Raises TypeError if there is none."""
+        path = field_path(self._kind, name)
+        if name != path.root or _is_decimal(path):
+            self._paths[name] = path
+        if path.root in self._kind.codecs:
+            for live in filter(None, map(self._transaction.peek, self._used)):
+                encode_fields(self._kind, live, (path.root,))
+        return path
+
+    def _comparable(self, name: str, given: Any) -> Any:
         """Convert a value in a condition to the form in which `_attributes` has the field."""
-        codec = self._kind.codecs.get(name)
-        if codec is None or value is None:
-            return builtin_scalar(value)
-        plain = builtin_scalar(codec.encode(value))
-        return Decimal(plain) if codec.cls is Decimal else plain
+        if name in self._kind.fields and name not in self._kind.codecs:
+            return builtin_scalar(given.ref if isinstance(given, Object) else given)
+        path = self._resolve(name)
+        return _numeric(path, path.plain(given))
 
     def _attributes(self, live: Object) -> Mapping[str, Any]:
-        """Return the plain fields, except for decimals, whose strings do not compare as their numbers do."""
-        if not self._kind.codecs:
+        if not self._paths:
             return live.__dict__
-        decimals = (name for name, codec in self._kind.codecs.items() if codec.cls is Decimal)
-        return live.__dict__ | {name: getattr(live, name) for name in decimals}
+        fields = live.__dict__ | {NAME: live.named}
+        return fields | {name: _numeric(path, path.read(fields)) for name, path in self._paths.items()}
 
-    def _add_bound(self, condition: str, value: Any) -> None:
-        name = condition.rstrip(" <>=!")
-        operator = condition.removeprefix(name).strip()
-        require_field(self._kind, name)
-        if operator not in _BOUND_IDS:
-            raise ValueError(f"invalid condition {condition!r}: write {name!r}, alone or with <, <=, > or >=")
-        bound = key_of(self._comparable(name, value), _BOUND_IDS[operator])
+    def _add_bound(self, name: str, operator: str, value: Any) -> None:
+        if operator == STARTS:
+            self._prefixes[name] = folded(value)
+            return
+        bound = key_of(value, _BOUND_IDS[operator])
         rank = bound[0]
-        if rank == UNORDERED:
-            raise ValueError(f"{condition!r} needs a number, a string or bytes; for no bound, leave it out")
         low, high = ((rank,), bound) if "<" in operator else (bound, (rank + 1,))
         known_low, known_high = self._ranges.get(name, EVERYTHING)
         self._ranges[name] = max(low, known_low), min(high, known_high)
@@ -86,10 +110,8 @@ class Query:
 
     def page(self, order_by: str, limit: int | None, after: Sequence[Any] | None) -> list[Object]:
         """Return objects in the order of a field; see `Objects.query`."""
-        if not isinstance(order_by, str):
-            raise TypeError(f'`order_by` must name one field, such as "price" or "-price", not {order_by!r}')
-        kind, name, descending = self._kind, order_by.removeprefix("-"), order_by.startswith("-")
-        require_field(kind, name)
+        name, descending = split_order(order_by)
+        self._resolve(name)
         if limit is not None and (type(limit) is not int or limit < 0):
             raise ValueError(f"`limit` must be a non-negative integer or None, not {limit!r}")
         low, high = self._ranges.pop(name, EVERYTHING)
@@ -100,12 +122,12 @@ class Query:
             low, high = (low, min(high, cursor)) if descending else (max(low, cursor), high)
         unindexed = self._used
         indexed: Iterable[Key] = ()
-        if name in kind.index or name in kind.unique:
-            order = self._store.index(kind).order(name, self._lookups, self._transaction.partition)
-            stored = order.between(low, high, descending=descending)
+        narrowest = self._narrowest_range()
+        if self._is_indexed(name):
+            stored = self._stored_keys(name, low, high, narrowest, descending=descending)
             indexed = (key for key in stored if key[2] not in unindexed)
         else:
-            unindexed = unindexed.union(self._candidates())
+            unindexed = unindexed.union(self._candidates() if narrowest is None else narrowest[1])
         current = [
             key
             for oid in unindexed
@@ -114,6 +136,33 @@ class Query:
         ]
         keys = merge(indexed, sorted(current, reverse=descending), reverse=descending)
         return list(islice(self._matching(key[2] for key in keys), limit))
+
+    def _is_indexed(self, name: str) -> bool:
+        return name in self._kind.index or name in self._kind.unique
+
+    def _order(self, name: str, oids: Iterable[int] | None = None) -> Order:
+        return self._store.index(self._kind).order(name, self._lookups, self._transaction.partition, oids)
+
+    def _narrowest_range(self) -> tuple[int, Iterator[int]] | None:
+        """Return the number and the ids of the objects in the smallest indexed range."""
+        ranges = (
+            self._order(name).ids(*bounds) for name, bounds in self._ranges.items() if self._is_indexed(name)
+        )
+        return min(ranges, key=itemgetter(0), default=None)
+
+    def _stored_keys(
+        self, name: str, low: Key, high: Key, narrowest: tuple[int, Iterator[int]] | None, *, descending: bool
+    ) -> Iterator[Key]:
+        """Yield keys in the order of an indexed field, but few of objects outside the narrowest range."""
+        count, oids = narrowest or (0, None)
+        is_sorted_now = count <= SORTED_OBJECTS
+        keys = self._order(name, oids if is_sorted_now else None).between(low, high, descending=descending)
+        if oids is None or is_sorted_now:
+            yield from keys
+            return
+        yield from islice(keys, count // LOAD_COST)  # in a wide range, these often fill the page
+        inside = set(oids)
+        yield from (key for key in keys if key[2] in inside)
 
     def _candidates(self) -> Set[int]:
         if self._lookups:
@@ -131,12 +180,18 @@ class Query:
         for name, value in self._equal.items():
             if attributes.get(name, REQUIRED) != value:
                 return False
+        for name, prefix in self._prefixes.items():
+            if not (isinstance(text := attributes.get(name), str) and folded(text).startswith(prefix)):
+                return False
         return not self._ranges or all(
             low < key_of(attributes.get(name), 0) < high for name, (low, high) in self._ranges.items()
         )
 
 
-def require_field(kind: Kind, name: str) -> None:
-    """Raise TypeError unless the kind has this field."""
-    if name not in kind.fields:
-        raise TypeError(f"kind {kind.name} has no field {name!r}; its fields: {', '.join(kind.fields)}")
+def _is_decimal(path: FieldPath) -> bool:
+    return path.codec is not None and path.codec.cls is Decimal
+
+
+def _numeric(path: FieldPath, plain: Any) -> Any:
+    """Decimals are stored as strings, which do not compare as their numbers do."""
+    return Decimal(plain) if plain is not None and _is_decimal(path) else plain

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
 from operator import attrgetter
+from typing import TypeVar
 from weakref import proxy
 
 from connserver.cluster.messages import Image
@@ -26,13 +27,17 @@ from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import SYSTEM, TIMER, TRANSIENT, Kind, Kinds
 from partition.objects.live_objects import LiveObjects
+from partition.objects.search.search_index import SearchIndex
 from partition.objects.shared_change import SharedChange
 from partition.objects.stored_form import DamagedObject, are_whole, is_whole, read_fields
 
+FREED_PIECES = 4
 MIN_BATCH_OBJECTS = 4
 LOAD_BATCH_OBJECTS = 1_000
 LOAD_BATCH_BYTES = 1 << 20
 """Small images are checked and added in batches, because the work per object dominates a worker's start."""
+
+Index = TypeVar("Index", KindIndex, SearchIndex)
 
 
 class Store(LiveObjects):
@@ -44,9 +49,12 @@ class Store(LiveObjects):
         # A reference cycle would never be freed, because a worker freezes the garbage collector's objects.
         self._images.on_pack = partial(Store._on_pack, proxy(self))
         self.due_times = DueTimes(self._images)
-        self._indexes: list[KindIndex] = []
+        self._indexes: list[KindIndex | SearchIndex] = []
         """The indexes of the bound kinds, and those that are being built for the next ones."""
         self._bound_indexes: dict[type[Object], KindIndex] = {}
+        self._search_indexes: dict[type[Object], SearchIndex] = {}
+        self._dropped_pieces: list[object] = []
+        """What is left of search indexes that are no longer used. `trim_indexes` frees it."""
         self.changed_entities: dict[int, Object] = {}
         """The objects of tracked kinds that were changed, created or deleted. The reader removes them."""
         self.changed_visible: defaultdict[int, set[str]] = defaultdict(set)
@@ -118,7 +126,7 @@ class Store(LiveObjects):
         if kind == TIMER:
             self.due_times.on_pack(partition, rows)
         for index in self._indexes:
-            if kind in index.stored_as:
+            if kind in index.stored_as and isinstance(index, KindIndex):
                 index.on_pack(kind, schema, partition, rows)
 
     def image(self, oid: int) -> Image | None:
@@ -342,32 +350,52 @@ class Store(LiveObjects):
         """The index of a bound kind."""
         return self._bound_indexes[kind.cls]
 
+    def search_index(self, kind: Kind) -> SearchIndex:
+        """The search index of a bound kind, which may be incomplete."""
+        return self._search_indexes[kind.cls]
+
     def read_indexes(self, kinds: Kinds, count: int) -> bool:
         """Index up to `count` more objects of these kinds, ahead of `bind`. Returns whether any remain."""
-        return any(self._index_of(kind, kinds).build(count) for kind in kinds.indexed())
+        return any(self._index_of(KindIndex, kind, kinds).build(count) for kind in kinds.indexed())
+
+    def read_search_indexes(self, count: int, kinds: Kinds | None = None) -> bool:
+        """Like `read_indexes`, for those that no handler waits for. The default is the bound kinds."""
+        kinds = kinds or self._kinds
+        indexes = (self._index_of(SearchIndex, kind, kinds) for kind in kinds.searchable())
+        return self._free_pieces() or any(index.build(count) for index in indexes)
 
     def drop_unused_indexes(self) -> None:
         """Drop the indexes of kinds that are not bound."""
-        self._bound_indexes = {}
-        for kind in self._kinds.indexed():
-            index = self._bound_indexes[kind.cls] = self._index_of(kind, self._kinds)
-            index.kind = kind
-        self._indexes = list(self._bound_indexes.values())
+        self._bound_indexes = self._bind_indexes(KindIndex, self._kinds.indexed())
+        self._search_indexes = self._bind_indexes(SearchIndex, self._kinds.searchable())
+        former, self._indexes = self._indexes, [*self._bound_indexes.values(), *self._search_indexes.values()]
+        for index in former:
+            if isinstance(index, SearchIndex) and index not in self._indexes:
+                self._dropped_pieces += index.pieces()
 
-    def _index_of(self, kind: Kind, kinds: Kinds) -> KindIndex:
+    def _bind_indexes(self, cls: type[Index], kinds: list[Kind]) -> dict[type[Object], Index]:
+        indexes = {kind.cls: self._index_of(cls, kind, self._kinds) for kind in kinds}
+        for kind in kinds:
+            indexes[kind.cls].kind = kind
+        return indexes
+
+    def _index_of(self, cls: type[Index], kind: Kind, kinds: Kinds) -> Index:
         """Return the index for a kind. A reload keeps it if possible, because building one takes long."""
         stored_as = kinds.stored_as(kind)
-        fitting = [index for index in self._indexes if index.stored_as == stored_as and index.fits(kind)]
-        if not fitting:
-            fitting.append(KindIndex(kind, stored_as, self._images))
-            self._indexes += fitting
-        if kind.name in kinds.searched:
-            fitting[0].include_packed()
-        return fitting[0]
+        similar = (each for each in self._indexes if isinstance(each, cls) and each.stored_as == stored_as)
+        if (index := next((each for each in similar if each.fits(kind)), None)) is None:
+            self._indexes.append(index := cls(kind, stored_as, self._images))
+        if kind.name in kinds.searched and isinstance(index, KindIndex):
+            index.include_packed()
+        return index
 
     def trim_indexes(self, count: int) -> bool:
-        """Free up to `count` index entries that `keep` has made obsolete. Returns whether any remain."""
-        return any(index.trim(count) for index in self._indexes)
+        """Free about `count` obsolete index entries. Returns whether any remain."""
+        return self._free_pieces() or any(index.trim(count) for index in self._indexes)
+
+    def _free_pieces(self) -> bool:
+        del self._dropped_pieces[-FREED_PIECES:]
+        return bool(self._dropped_pieces)
 
     # --- ids ---
 

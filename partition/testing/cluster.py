@@ -37,6 +37,7 @@ from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.group import Group
+from partition.kernel.crash_guard import NoCrashGuard
 from partition.kernel.stops import STOPS_LOCAL
 from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
@@ -420,6 +421,7 @@ class Cluster:
             self._send_inputs()
             for number in range(len(self.groups)):
                 self.groups[number].resume_waiters()
+                self.groups[number].searches.run(NoCrashGuard(), lambda: True)
                 turn = self.groups[number].end_turn()
                 if not turn.empty:
                     changed = True
@@ -483,6 +485,8 @@ class Cluster:
             # it learns the groups, and sends all calls again that have not had their effect
             self.network.close(Stream(source, target))
             recalled = sender.splitter.learn(target, receiver.outbox.cursor(source), receiver.splitter.known)
+            for group in self.groups if recalled else ():
+                group.searches.ask_again()
             if not recalled and self._is_delayed:  # it needs another group's acknowledgement first
                 self._send_outbox(source, [sent for sent in sender.outbox.unconfirmed() if sent[0] == target])
             return
@@ -562,6 +566,7 @@ class Cluster:
     def _resend(self) -> None:
         for source, group in enumerate(self.groups):
             self._send_outbox(source, group.outbox.unconfirmed())
+            group.searches.ask_again()
 
     def restart(self, seconds: float) -> None:
         """Stop everything and restart it after `seconds`. Clients resume their sessions."""

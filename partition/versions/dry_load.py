@@ -212,6 +212,7 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
         }
+        | {kind.plugin: f"the kind {kind.name} can be searched" for kind in kinds if kind.search}
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds

@@ -11,6 +11,7 @@ from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.features.scheduling.periodic_tasks import PeriodicTasks
 from partition.features.scheduling.saturation import Saturation
 from partition.features.scheduling.sweeps import Sweeps
+from partition.features.search.searches import Searches
 from partition.features.sessions.held_calls import HeldCalls
 from partition.features.sessions.services import SessionServices
 from partition.features.sessions.waiting_logins import WaitingLogins
@@ -35,6 +36,7 @@ class Scheduler:
         held_calls: HeldCalls,
         http_answers: HttpAnswers,
         jobs: Jobs,
+        searches: Searches,
     ) -> None:
         outcomes, router, turn = core.outcomes, core.router, core.turn
         self.sweeps = Sweeps(
@@ -62,6 +64,7 @@ class Scheduler:
                 held_calls,
                 self.sweeps,
                 jobs,
+                searches,
                 sessions.erasures,
                 sync.publishing,
                 sessions.token_roles,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from math import nan
 from random import Random
@@ -17,7 +18,7 @@ from connserver.cluster.messages import Image
 from connserver.plugin.context import Objects
 from partition.callbacks import policies
 from partition.callbacks.invocation import Invocation
-from partition.objects import indexes, orders
+from partition.objects import indexes, orders, queries
 from partition.objects.indexes import KindIndex
 from partition.objects.store import Store
 from partition.testing import TestWorld
@@ -150,6 +151,8 @@ def random_handler(random: Random, model: Model, objects: Objects) -> Model:
 def test_queries_agree_with_a_naive_model(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(indexes, "FEW_IDS", 2)
     monkeypatch.setattr(orders, "READ_BATCH_OBJECTS", 3)
+    monkeypatch.setattr(queries, "SORTED_OBJECTS", 8)
+    monkeypatch.setattr(queries, "LOAD_COST", 4)
     random, stage, model = Random(seed), Stage(plugin), Model()
     for step in range(120):
         committed = play(stage, partial(random_handler, random, dict(model)))
@@ -184,6 +187,40 @@ def test_a_query_reads_only_its_page(
     monkeypatch.delattr(KindIndex, "_read_batch")
     assert prices(stage, limit=2, **options) == expected
     assert stage.store.live_count == 3  # with the user
+
+
+@pytest.mark.parametrize(("order_by", "sorted_objects"), [("level", 9), ("level", 0), ("limit", 9)])
+def test_a_range_on_another_field_loads_only_its_objects(monkeypatch, order_by, sorted_objects) -> None:
+    monkeypatch.setattr(queries, "SORTED_OBJECTS", sorted_objects)
+    stage = stocked(200)
+    stage.store.drop_live()
+    assert prices(stage, order_by, where={"item >": "a", "price >": 197}, limit=20) == [198, 199]
+    assert stage.store.live_count == 3
+
+
+@dataclass
+class Card:
+    title: str
+    level: int
+
+
+def test_nested_fields_and_prefixes_see_the_handler_s_changes() -> None:
+    game = Plugin("game", "1")
+
+    @game.kind("player", user=True)
+    class Player(Object):
+        card: Card | None = None
+
+    @game.method("cards.find")
+    def find(ctx: Context, me: Object) -> list[int]:
+        me.card.title = "Owl"
+        wanted = {"card.title starts": "oW", "named": "ann"}, {"card.title starts": "f"}, {"card.level >": 1}
+        return [len(ctx.objects.query(Player, where=where, order_by="card.level")) for where in wanted]
+
+    world = TestWorld([game])
+    world.put(ann := world.login("ann"), card=Card("Fox", 1))
+    assert ann.call("cards.find")["result"] == [1, 0, 0]
+    assert ["ctx.objects.search" in text for _, text, _ in world.logged] == [True]
 
 
 def test_an_interrupted_sort_continues_and_follows_changes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,85 @@
+"""Checks a kind's `search` when it is loaded, and the arguments of `ctx.objects.search` when it is called."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from decimal import Decimal
+from inspect import isfunction
+from itertools import chain
+from typing import Any, Final
+
+from connserver.errors import ClientError
+from connserver.limits import SEARCH_PAGE_ITEMS, SEARCH_TEXT_BYTES
+from connserver.protocol.annotations import Choice, Primitive, options_of
+from connserver.protocol.records import Record
+from partition.objects.field_paths import field_path
+from partition.objects.kinds import Kind
+from partition.objects.search.selection import Selection, select
+
+SEARCH: Final = "cs.search"
+"""A search is awaited like a call. This is the call's method, and the argument with the packed `Search`."""
+
+MAX_CURSOR_CHARS: Final = 4 * SEARCH_TEXT_BYTES
+
+
+class Search(Record):
+    """One call of `ctx.objects.search`. `show` names a method of the kind. For `form`, see `form_of`."""
+
+    kind: str
+    selection: Selection
+    limit: int
+    show: str
+    after: str
+    form: list[int]
+
+
+def check_searchable(kind: Kind) -> None:
+    """Raise TypeError unless all entries of a kind's `search` can be indexed."""
+    for name in chain.from_iterable(kind.search):
+        path = field_path(kind, name)
+        label, field = f"kind {kind.name} cannot be searched by {name!r}", kind.fields.get(path.root)
+        if field is not None and (field.transient or field.sensitive):
+            raise TypeError(f"{label}, which is transient or sensitive; use an ordinary stored field")
+        for option in options_of(path.type):
+            if not isinstance(option, Primitive | Choice) or option == Primitive("any"):
+                raise TypeError(
+                    f"{label}, which can hold several values; name a single one, as in 'card.level'"
+                )
+            if option.cls is Decimal:
+                raise TypeError(
+                    f"{label}, because a Decimal is stored as a string; use an int, such as cents"
+                )
+
+
+def checked_search(
+    kind: Kind,
+    where: Mapping[str, Any],
+    order_by: str,
+    limit: int,
+    after: str | None,
+    show: Callable[..., Any],
+) -> Search:
+    """Raises ClientError for the values that clients usually choose, and else TypeError or ValueError."""
+    selection, cls = select(kind, where, order_by), kind.cls
+    if not isfunction(show) or getattr(cls, show.__name__, None) is not show:
+        raise TypeError(
+            f"`show` must be a method of {cls.__name__}: define `def summary(self, ctx)` there, and write "
+            f"show={cls.__name__}.summary"
+        )
+    if type(limit) is not int or not 1 <= limit <= SEARCH_PAGE_ITEMS:
+        raise ClientError("bad_argument", f"a page can have 1 to {SEARCH_PAGE_ITEMS} items")
+    if not isinstance(after, str | None) or len(after or "") > MAX_CURSOR_CHARS:
+        raise bad_cursor()
+    return Search(kind.name, selection, limit, show.__name__, after or "", form_of(kind, selection.ranges))
+
+
+def form_of(kind: Kind, paths: Iterable[str]) -> list[int]:
+    """Return the schema, and the checksums of these paths' fields. Any migration changes one of them."""
+    roots = (kind.fields.get(path.partition(".")[0]) for path in paths)
+    return [kind.schema, *(kind.checksum(field) for field in roots if field is not None)]
+
+
+def bad_cursor() -> ClientError:
+    """Return the error for a value of `after` that cannot be used."""
+    reason = "`after` must be the `next` of a page in the same order; begin again without it"
+    return ClientError("bad_argument", reason, code="bad_cursor")

@@ -1,0 +1,141 @@
+"""Answers `SearchPartitions` as timed work. The questions take turns, one bounded step at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import Any, Final
+
+from connserver.errors import ClientError, PluginLoadError
+from connserver.limits import SEARCH_PAGE_BYTES, SEARCH_TIMEOUT_S
+from connserver.plugin.unfinished import finished
+from connserver.protocol.ids import partition_of
+from connserver.protocol.model import pack
+from connserver.protocol.records import replace
+from partition.callbacks import policies
+from partition.callbacks.context import RunContext
+from partition.callbacks.invocation import Invocation, missing_method
+from partition.callbacks.plugin_table import Method
+from partition.callbacks.searches import form_of
+from partition.features.core import Core
+from partition.kernel.crash_guard import guarded
+from partition.kernel.suspects import key_of
+from partition.messages.operations import Refusal
+from partition.messages.search_operations import Matches, SearchPartitions
+from partition.objects.kinds import Kind
+from partition.objects.search.keys import id_in
+from partition.objects.search.selection import Scan
+
+BUILD_STEP_OBJECTS: Final = 64
+
+VERSIONS_DIFFER: Final = "the groups run different versions of the game"
+
+
+def unavailable(why: str) -> Refusal:
+    """Not the error `unavailable`, which clients repeat by themselves, because the handler has committed."""
+    return Refusal(
+        "refused", f"the search cannot be completed: {why}; try again", "search_unavailable", 1_000
+    )
+
+
+def is_full(items: int, size: int, limit: int) -> bool:
+    """Whether a page ends. One rule for groups and for the merge ensures that no group has sent too few."""
+    return items >= limit or size >= SEARCH_PAGE_BYTES
+
+
+class Responder:
+    """`running` has the unanswered questions, by their search and first partition."""
+
+    def __init__(self, core: Core) -> None:
+        self.running: dict[tuple[int, int], tuple[SearchPartitions, float, Iterator[None]]] = {}
+        self._core = core
+        self._store = core.dispatcher.store
+        core.router.handle(SearchPartitions, self._on_question)
+
+    def _on_question(self, question: SearchPartitions) -> None:
+        first, last = self._core.router.groups.partitions(self._core.number)
+        if first <= question.first <= last:
+            own = replace(question, last=min(question.last, last))
+            deadline = self._core.turn.world_time + SEARCH_TIMEOUT_S
+            self.running.setdefault((own.origin, own.first), (own, deadline, self._answer(own)))
+
+    def plugins_changed(self) -> None:
+        """Begin all answers again, with the new kinds and indexes."""
+        for key, (question, deadline, _) in self.running.items():
+            self.running[key] = question, deadline, self._answer(question)
+
+    def step(self) -> None:
+        """Continue the question that has waited longest."""
+        key = next(iter(self.running))
+        _, deadline, steps = entry = self.running.pop(key)
+        if self._core.turn.world_time < deadline and next(steps, "finished") is None:
+            self.running[key] = entry
+
+    def _answer(self, question: SearchPartitions) -> Iterator[None]:
+        search, matches = question.search, Matches(question.origin, question.first, question.last)
+        kind = self._core.dispatcher.plugins.kinds.by_name.get(search.kind)
+        paths = {path for entry in kind.search for path in entry} if kind is not None else set()
+        if kind is not None and paths >= search.selection.ranges.keys() and hasattr(kind.cls, search.show):
+            try:
+                matches = yield from self._find(question, kind, matches)
+            except ClientError as error:
+                matches = replace(matches, error=Refusal.of(error))
+        elif kind is not None or self._store.count(search.kind):
+            matches = replace(matches, error=unavailable(VERSIONS_DIFFER))
+        self._core.turn.answers_query = True
+        self._core.router.send_volatile(question.origin, matches)
+
+    def _find(
+        self, question: SearchPartitions, kind: Kind, matches: Matches
+    ) -> Generator[None, None, Matches]:
+        search, index = question.search, self._store.search_index(kind)
+        while index.build(BUILD_STEP_OBJECTS):
+            yield
+        show, partitions = self._method(kind, search.show), range(question.first, question.last + 1)
+        rows: list[tuple[bytes, bytes]] = []
+        size, has_more = 0, False
+        for key in Scan(index, search.selection, partitions, search.limit + 1):
+            if key is not None and (has_more := is_full(len(rows), size, search.limit)):
+                break
+            if key is not None and (item := self._show(show, id_in(key), question)):
+                rows.append((key, item))
+                size += len(item)
+            yield
+        return replace(
+            matches,
+            rows=tuple(rows),
+            has_more=has_more,
+            differs=form_of(kind, search.selection.ranges) != search.form,
+            is_converted=not index.converted.isdisjoint(search.selection.ranges),
+        )
+
+    def _method(self, kind: Kind, name: str) -> Method:
+        label = f"{kind.plugin}.{kind.cls.__name__}.{name}"
+        read_only = f"{label} shows an object in a search, so it must not change or send anything"
+
+        def show(context: RunContext, oid: int) -> dict[str, Any] | None:
+            try:
+                live = context.transaction.get(oid)
+            except PluginLoadError:
+                return None  # one unreadable object must not fail everybody's searches
+            item = finished(getattr(live, name)(context))
+            if context.effects:
+                raise ValueError(read_only)
+            context.transaction.refuse_changes(read_only)
+            return {"item": item}
+
+        version = self._core.dispatcher.plugins.plugins[kind.plugin]
+        return replace(missing_method(label), plugin=kind.plugin, version=version, function=show)
+
+    def _show(self, show: Method, oid: int, question: SearchPartitions) -> bytes:
+        """Return the packed result of `show`, or nothing for an unreadable object. Raises ClientError."""
+        key = key_of("search", str(oid), show.name, show.plugin, show.version)
+        if error := guarded(self._core.host.crash_guard, key, show.name, show.plugin, show.version):
+            raise error
+        self._store.pack_excess()
+        # The object is not `me`, which would have to wait for its loan.
+        outcome = self._core.executor.execute_now(
+            Invocation(policies.SHOW, show, None, question.caller, None, (oid,), partition=partition_of(oid))
+        )
+        if outcome.error is not None:
+            raise outcome.error
+        return pack(outcome.result) if isinstance(outcome.result, dict) else b""

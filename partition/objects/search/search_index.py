@@ -1,0 +1,176 @@
+"""`SearchIndex`: the objects of a kind in a whole group, sorted by each entry of the kind's `search`.
+
+Backups keep it too, so a failover builds nothing. It is never used while a handler runs, so unlike a
+`KindIndex` it cannot be interrupted. It holds all that a scan needs, and packed tables stay packed.
+
+Invariant: once `build` has finished, each readable object has a row with the keys of its current image.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import chain
+from typing import Any, Final, TypeAlias, TypedDict
+
+import msgspec
+
+from connserver.cluster.messages import Image
+from connserver.errors import PluginLoadError
+from connserver.protocol.ids import PARTITIONS, partition_of
+from connserver.protocol.objects import Object
+from partition.objects.field_paths import FieldPath, field_path
+from partition.objects.image_tables import ImageTables
+from partition.objects.kinds import Kind
+from partition.objects.search.keys import ID_BYTES, encoded
+from partition.objects.search.sorted_keys import SortedKeys
+from partition.objects.stored_form import read_fields
+
+Row: TypeAlias = Sequence[bytes]
+"""An object's key in each order. It is empty for an object that is not listed."""
+
+SHARDS: Final = 1_021
+"""The rows are divided among dictionaries, because growing or freeing a large one blocks the worker."""
+WORK_BYTES: Final = 1_024
+"""Reading this much of an image counts as one more object."""
+
+_UNREADABLE: Final = (PluginLoadError, msgspec.DecodeError, ValueError, TypeError, RecursionError)
+
+
+class SearchIndex:
+    """`orders` has the keys of each of `paths`, in that order, and then those of the compound indexes."""
+
+    def __init__(self, kind: Kind, stored_as: tuple[str, ...], images: ImageTables) -> None:
+        self.kind = kind
+        self.stored_as = stored_as
+        # Without the types, whose classes would keep a former version of the plugin in memory.
+        self.paths = {
+            name: FieldPath(field_path(kind, name).steps) for name in chain.from_iterable(kind.search)
+        }
+        self.orders = {names: SortedKeys() for names in (*zip(self.paths), *kind.search)}
+        self.converted: set[str] = set()
+        """The paths at which a migration has changed a value."""
+        self._images = images
+        self._roots = frozenset(path.root for path in self.paths.values())
+        self._decode = _decoder(self._roots)
+        self._is_translated = self._translates(kind)
+        self._has_unreadable = False
+        self._rows: defaultdict[int, dict[int, Row]] = defaultdict(dict)
+        self._batches = images.batches(list(stored_as), -1)
+        self._unread: dict[int, Image] = {}
+        self._partitions = range(PARTITIONS)
+        self._untrimmed: list[dict[int, Row]] = []
+
+    def _translates(self, kind: Kind) -> bool:
+        return any(field.name in self._roots for field in kind.translated)
+
+    def fits(self, kind: Kind) -> bool:
+        """Whether another version of the kind would list all objects under the same keys."""
+        return kind is self.kind or (
+            (kind.schema, kind.search) == (self.kind.schema, self.kind.search)
+            and not (self._has_unreadable or self._is_translated or self._translates(kind))
+            and all(field_path(kind, name).steps == path.steps for name, path in self.paths.items())
+            and (kind.cls is self.kind.cls or self._images.counts(kind.name).keys() <= {kind.schema})
+        )
+
+    def row(self, oid: int) -> Row:
+        """Return an object's keys."""
+        return self._rows[oid % SHARDS].get(oid, ())
+
+    # --- changes ---
+
+    def update(self, former: Image | None, image: Image, live: Object | None) -> None:
+        """Record an object's new image or deletion; see `KindIndex.update`."""
+        self._unread.pop(image.oid, None)
+        self._set(image.oid, self._row_of(image))
+
+    def build(self, count: int) -> bool:
+        """Add about `count` of the objects that are older than the index. Returns whether any remain."""
+        while count > 0:
+            self._unread = self._unread or {image.oid: image for image in next(self._batches, ())}
+            if not self._unread:
+                return False
+            oid, image = self._unread.popitem()
+            if partition_of(oid) in self._partitions:
+                self._set(oid, self._row_of(image))
+            count -= 1 + len(image.data or b"") // WORK_BYTES
+        return True
+
+    def _set(self, oid: int, row: Row) -> None:
+        if row == (former := self.row(oid)):
+            return
+        for order, key in zip(self.orders.values(), former, strict=False):
+            order.remove(key)
+        for order, key in zip(self.orders.values(), row, strict=False):
+            order.add(key)
+        if row:
+            self._rows[oid % SHARDS][oid] = row
+        else:
+            del self._rows[oid % SHARDS][oid]
+
+    def _row_of(self, image: Image | None) -> Row:
+        if image is None or image.data is None or image.kind not in self.stored_as:
+            return ()
+        try:
+            fields = self._fields_of(image)
+        except _UNREADABLE:  # reported when a handler uses the object
+            self._has_unreadable = True
+            return ()
+        values = {name: encoded(path.read(fields)) for name, path in self.paths.items()}
+        oid = image.oid.to_bytes(ID_BYTES)
+        return tuple([b"".join(map(values.__getitem__, names)) + oid for names in self.orders])
+
+    def _fields_of(self, image: Image) -> dict[str, Any]:
+        if image.schema == self.kind.schema and not self._is_translated:
+            with suppress(*_UNREADABLE):  # `Kind.read` may recover the object
+                return self._decode(image.data)
+        fields, stored = self.kind.read(image), read_fields(image, self.kind.stored)
+        self.converted.update(
+            name for name, path in self.paths.items() if path.read(fields) != path.read(stored)
+        )
+        return fields
+
+    # --- freeing memory ---
+
+    def keep(self, first: int, last: int) -> None:
+        """Let `trim` remove the objects outside this range of partitions, which a split has given away."""
+        self._partitions = range(first, last + 1)
+        self._untrimmed = list(self._rows.values())
+
+    def trim(self, count: int) -> bool:
+        """Examine about `count` objects after `keep`. Returns whether any remain."""
+        while self._untrimmed and count > 0:
+            rows = self._untrimmed.pop()
+            count -= len(rows)
+            for oid in [oid for oid in rows if partition_of(oid) not in self._partitions]:
+                self._set(oid, ())
+        return bool(self._untrimmed)
+
+    def pieces(self) -> list[object]:
+        """Return the containers of the index, so that they can be freed one at a time."""
+        return [*self._rows.values(), *(chunk for order in self.orders.values() for chunk in order.chunks)]
+
+    # --- invariants ---
+
+    def check_invariants(self) -> None:
+        """Assert that the index agrees with the images."""
+        while self.build(SHARDS) or self.trim(SHARDS):
+            pass
+        images = chain.from_iterable(map(self._images.images, self.stored_as))
+        rows = {image.oid: row for image in images if (row := self._row_of(image))}
+        assert rows == dict(chain.from_iterable(map(dict.items, self._rows.values()))), self.kind.name
+        for position, order in enumerate(self.orders.values()):
+            assert list(chain.from_iterable(order.chunks)) == sorted(row[position] for row in rows.values())
+
+    def check_object(self, oid: int, former: Image | None) -> None:
+        """Assert that an object is not listed under outdated keys."""
+        assert self.row(oid) in ((), self._row_of(self._images.get(oid))), self.kind.name
+
+
+@lru_cache(maxsize=256)
+def _decoder(keys: frozenset[str]) -> Callable[[Any], dict[str, Any]]:
+    """Return a function that decodes only these fields of an image."""
+    declare: Any = TypedDict
+    return msgspec.msgpack.Decoder(declare("Searched", dict.fromkeys(keys, Any), total=False)).decode

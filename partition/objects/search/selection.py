@@ -1,0 +1,139 @@
+"""`Selection`: which objects a search wants, and the scan that finds them in one group's index.
+
+A scan has two ways. It can *walk* an index in the wanted order, and stop when the page is full. Or it can
+*sort* all matches in the narrowest index. It walks if that promises to be cheaper, but only for as long as
+sorting would take, so it never examines more than about twice the objects of the narrowest index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Any, NamedTuple
+
+from connserver.errors import ClientError
+from connserver.limits import SEARCH_TEXT_BYTES
+from connserver.protocol.ids import partition_of
+from connserver.protocol.records import Record, replace
+from partition.objects.conditions import EQUALS, STARTS, check_operand, split_condition, split_order
+from partition.objects.field_paths import field_path
+from partition.objects.kinds import Kind
+from partition.objects.search.keys import (
+    ALL_KEYS,
+    KeyRange,
+    beyond,
+    folded_bytes,
+    id_in,
+    intersection,
+    key_range,
+)
+from partition.objects.search.search_index import SearchIndex
+from partition.objects.search.sorted_keys import SortedKeys
+
+
+class Selection(Record):
+    """`ranges` has the keys of each path, also of `order`. `equal` has the encoded values of equalities."""
+
+    ranges: dict[str, KeyRange]
+    equal: dict[str, bytes]
+    order: str
+    descending: bool
+
+    def after(self, key: bytes) -> Selection:
+        """Return the selection of the objects that follow this key."""
+        rest = beyond(self.ranges[self.order], key, descending=self.descending)
+        return replace(self, ranges=self.ranges | {self.order: rest})
+
+
+def select(kind: Kind, where: Mapping[str, Any], order_by: str) -> Selection:
+    """Translate the arguments of a search. Raises TypeError, ValueError or ClientError."""
+    order, descending = split_order(order_by)
+    ranges, equal = {order: ALL_KEYS}, {}
+    for condition, given in where.items():
+        name, operator = split_condition(condition)
+        value = field_path(kind, name).plain(given)
+        check_operand(condition, operator, value)
+        if not isinstance(value, int | float | str | bytes | None):
+            raise ValueError(f"{condition!r} needs a single value, not a {type(given).__name__}")
+        if operator == STARTS and len(folded_bytes(value)) > SEARCH_TEXT_BYTES:  # type: ignore[arg-type]
+            raise ClientError("bad_argument", f"a prefix can have at most {SEARCH_TEXT_BYTES} bytes")
+        keys = key_range(operator, value)
+        ranges[name] = intersection(ranges.get(name, ALL_KEYS), keys)
+        if operator == EQUALS:
+            equal[name] = keys[0]
+    for name in ranges.keys() - chain.from_iterable(kind.search):
+        field_path(kind, name)
+        raise TypeError(f"kind {kind.name} cannot be searched by {name!r}; list that in its `search=[…]`")
+    return Selection(ranges, equal, order, descending)
+
+
+class _Source(NamedTuple):
+    """A part of one index that contains all matches."""
+
+    size: int
+    is_ordered: bool
+    batches: Iterator[list[bytes]]
+
+
+class Scan:
+    """Finds the selected objects in some partitions. `wanted` is how many the reader expects to take."""
+
+    def __init__(self, index: SearchIndex, selection: Selection, partitions: range, wanted: int) -> None:
+        self._index = index
+        self._selection = selection
+        self._partitions = partitions
+        self._wanted = wanted
+        position = list(index.paths).index
+        self._order = position(selection.order)
+        self._conditions = [(position(name), low, high) for name, (low, high) in selection.ranges.items()]
+        self._found: set[int] = set()
+
+    def __iter__(self) -> Iterator[bytes | None]:
+        """Yield the matches' keys in order, and None after each batch. The index may change after either."""
+        sources = sorted(self._sources(), key=lambda source: (source.size, not source.is_ordered))
+        narrowest, ordered = sources[0], next(source for source in sources if source.is_ordered)
+        if ordered is narrowest or self._wanted * ordered.size < narrowest.size**2:
+            budget = narrowest.size
+            for batch in ordered.batches:
+                yield from self._take(batch)
+                budget -= len(batch)
+                if budget < 0 and ordered is not narrowest:
+                    break
+            else:
+                return
+
+        matches = SortedKeys()
+        for batch in narrowest.batches:
+            for key in filter(None, map(self._match, batch)):
+                matches.add(key)
+            yield None
+        for batch in matches.batches(ALL_KEYS, descending=self._selection.descending):
+            yield from self._take(batch)
+
+    def _sources(self) -> Iterator[_Source]:
+        selection = self._selection
+        for (*leading, last), order in self._index.orders.items():
+            if selection.equal.keys() >= set(leading):
+                prefix = b"".join(selection.equal[name] for name in leading)
+                low, high = selection.ranges.get(last, ALL_KEYS)
+                keys = prefix + low, prefix + high
+                batches = order.batches(keys, descending=selection.descending)
+                yield _Source(order.count(keys), last == selection.order, batches)
+
+    def _take(self, batch: Iterable[bytes]) -> Iterator[bytes | None]:
+        for candidate in batch:
+            # An object that has moved since the batch was read would come out of order.
+            if (key := self._match(candidate)) and candidate.endswith(key):
+                self._found.add(id_in(key))
+                yield key
+        yield None
+
+    def _match(self, candidate: bytes) -> bytes | None:
+        """Return an object's key in the wanted order, if it is a new match."""
+        oid = id_in(candidate)
+        if not (row := self._index.row(oid)):
+            return None
+        for position, low, high in self._conditions:
+            if not low <= row[position] < high:
+                return None
+        return row[self._order] if partition_of(oid) in self._partitions and oid not in self._found else None
