@@ -31,7 +31,6 @@ from partition.objects.search.search_index import SearchIndex
 from partition.objects.shared_change import SharedChange
 from partition.objects.stored_form import DamagedObject, are_whole, is_whole, read_fields
 
-FREED_PIECES = 4
 MIN_BATCH_OBJECTS = 4
 LOAD_BATCH_OBJECTS = 1_000
 LOAD_BATCH_BYTES = 1 << 20
@@ -394,7 +393,7 @@ class Store(LiveObjects):
         return self._free_pieces() or any(index.trim(count) for index in self._indexes)
 
     def _free_pieces(self) -> bool:
-        del self._dropped_pieces[-FREED_PIECES:]
+        del self._dropped_pieces[-1:]
         return bool(self._dropped_pieces)
 
     # --- ids ---

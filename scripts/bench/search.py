@@ -107,7 +107,8 @@ class House:
         steps = [step for store in self.stores for step in self.build(store)]
         size = (psutil.Process().memory_info().rss - before) / lots
         print(
-            f"{lots:,} lots: built in {sum(steps) / 1000:.1f} s, longest step {max(steps):.0f} ms, {size:.0f} B each"
+            f"{lots:,} lots: built in {sum(steps) / 1000:.1f} s, "
+            f"longest step {max(steps):.0f} ms, {size:.0f} B each"
         )
         for store in self.stores:
             store.mark_idle()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import ClassVar, Final
+from typing import ClassVar, Final, cast
 
 from msgspec import Struct, field
 
@@ -77,7 +77,7 @@ class Searches:
             self._core.router.send(continuation, Return(continuation, None, error, unchanged=True))
             return
         oid = self._core.objects.allocate(partition_of(continuation))
-        stored = StoredSearch(_read_search(call.arguments[SEARCH]), caller, continuation)
+        stored = StoredSearch(_read_search(cast(bytes, call.arguments[SEARCH])), caller, continuation)
         self._core.objects.put(oid, stored)
         self._start(oid, stored)
 

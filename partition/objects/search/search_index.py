@@ -9,10 +9,10 @@ Invariant: once `build` has finished, each readable object has a row with the ke
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain
+from itertools import chain, zip_longest
 from typing import Any, Final, TypeAlias, TypedDict
 
 import msgspec
@@ -24,11 +24,11 @@ from connserver.protocol.objects import Object
 from partition.objects.field_paths import FieldPath, field_path
 from partition.objects.image_tables import ImageTables
 from partition.objects.kinds import Kind
-from partition.objects.search.keys import ID_BYTES, encoded
-from partition.objects.search.sorted_keys import SortedKeys
+from partition.objects.search.keys import ALL_KEYS, ID_BYTES, encoded
+from partition.objects.search.sorted_keys import SortedKeys, pack_keys, unpack_keys
 from partition.objects.stored_form import read_fields
 
-Row: TypeAlias = Sequence[bytes]
+Row: TypeAlias = list[bytes]
 """An object's key in each order. It is empty for an object that is not listed."""
 
 SHARDS: Final = 1_021
@@ -36,6 +36,7 @@ SHARDS: Final = 1_021
 WORK_BYTES: Final = 1_024
 """Reading this much of an image counts as one more object."""
 
+_NO_ROW: Final = pack_keys([])
 _UNREADABLE: Final = (PluginLoadError, msgspec.DecodeError, ValueError, TypeError, RecursionError)
 
 
@@ -57,11 +58,11 @@ class SearchIndex:
         self._decode = _decoder(self._roots)
         self._is_translated = self._translates(kind)
         self._has_unreadable = False
-        self._rows: defaultdict[int, dict[int, Row]] = defaultdict(dict)
+        self._rows: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
         self._batches = images.batches(list(stored_as), -1)
         self._unread: dict[int, Image] = {}
         self._partitions = range(PARTITIONS)
-        self._untrimmed: list[dict[int, Row]] = []
+        self._untrimmed: list[dict[int, bytes]] = []
 
     def _translates(self, kind: Kind) -> bool:
         return any(field.name in self._roots for field in kind.translated)
@@ -77,7 +78,7 @@ class SearchIndex:
 
     def row(self, oid: int) -> Row:
         """Return an object's keys."""
-        return self._rows[oid % SHARDS].get(oid, ())
+        return unpack_keys(self._rows[oid % SHARDS].get(oid, _NO_ROW))
 
     # --- changes ---
 
@@ -101,26 +102,27 @@ class SearchIndex:
     def _set(self, oid: int, row: Row) -> None:
         if row == (former := self.row(oid)):
             return
-        for order, key in zip(self.orders.values(), former, strict=False):
-            order.remove(key)
-        for order, key in zip(self.orders.values(), row, strict=False):
-            order.add(key)
+        for order, old, new in zip_longest(self.orders.values(), former, row):
+            if old and old != new:
+                order.remove(old)
+            if new and new != old:
+                order.add(new)
         if row:
-            self._rows[oid % SHARDS][oid] = row
+            self._rows[oid % SHARDS][oid] = pack_keys(row)
         else:
             del self._rows[oid % SHARDS][oid]
 
     def _row_of(self, image: Image | None) -> Row:
         if image is None or image.data is None or image.kind not in self.stored_as:
-            return ()
+            return []
         try:
             fields = self._fields_of(image)
         except _UNREADABLE:  # reported when a handler uses the object
             self._has_unreadable = True
-            return ()
+            return []
         values = {name: encoded(path.read(fields)) for name, path in self.paths.items()}
         oid = image.oid.to_bytes(ID_BYTES)
-        return tuple([b"".join(map(values.__getitem__, names)) + oid for names in self.orders])
+        return [b"".join(map(values.__getitem__, names)) + oid for names in self.orders]
 
     def _fields_of(self, image: Image) -> dict[str, Any]:
         if image.schema == self.kind.schema and not self._is_translated:
@@ -145,12 +147,12 @@ class SearchIndex:
             rows = self._untrimmed.pop()
             count -= len(rows)
             for oid in [oid for oid in rows if partition_of(oid) not in self._partitions]:
-                self._set(oid, ())
+                self._set(oid, [])
         return bool(self._untrimmed)
 
     def pieces(self) -> list[object]:
         """Return the containers of the index, so that they can be freed one at a time."""
-        return [*self._rows.values(), *(chunk for order in self.orders.values() for chunk in order.chunks)]
+        return [*self._rows.values(), *self.orders.values()]
 
     # --- invariants ---
 
@@ -160,13 +162,16 @@ class SearchIndex:
             pass
         images = chain.from_iterable(map(self._images.images, self.stored_as))
         rows = {image.oid: row for image in images if (row := self._row_of(image))}
-        assert rows == dict(chain.from_iterable(map(dict.items, self._rows.values()))), self.kind.name
+        assert rows == {oid: self.row(oid) for shard in self._rows.values() for oid in shard}, self.kind.name
         for position, order in enumerate(self.orders.values()):
-            assert list(chain.from_iterable(order.chunks)) == sorted(row[position] for row in rows.values())
+            keys = sorted(row[position] for row in rows.values())
+            assert list(chain.from_iterable(order.batches(ALL_KEYS))) == keys and order.count(
+                ALL_KEYS
+            ) == len(keys)
 
     def check_object(self, oid: int, former: Image | None) -> None:
         """Assert that an object is not listed under outdated keys."""
-        assert self.row(oid) in ((), self._row_of(self._images.get(oid))), self.kind.name
+        assert self.row(oid) in ([], self._row_of(self._images.get(oid))), self.kind.name
 
 
 @lru_cache(maxsize=256)

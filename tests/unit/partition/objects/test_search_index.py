@@ -85,7 +85,6 @@ def expected(model, where, order_by):
 @pytest.mark.parametrize("seed", range(3))
 def test_scans_agree_with_a_naive_model_while_objects_change(monkeypatch, seed):
     monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 4)
-    monkeypatch.setattr(sorted_keys, "BATCH_KEYS", 3)
     random = Random(seed)
 
     def fields():
@@ -140,7 +139,7 @@ def test_a_search_without_matches_pauses_and_leaves_tables_packed():
     lots.store.mark_idle()
     lots.store.pack_idle(10_000)
     steps = list(lots.scan({"price <": 1_000, "level >=": 1_000}, "level"))
-    assert steps.count(None) == len(steps) >= 1_000 / sorted_keys.BATCH_KEYS
+    assert steps.count(None) == len(steps) >= 1_000 / sorted_keys.CHUNK_KEYS
     assert not lots.store.unpacked_bytes
 
 

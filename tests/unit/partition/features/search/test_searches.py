@@ -26,6 +26,7 @@ from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_USER
 from partition.callbacks.assembly import assemble
 from partition.testing import TestWorld
 from partition.versions.dry_load import needed_features
+from tests.support.docs import python_blocks
 
 
 class Rarity(Enum):
@@ -297,3 +298,12 @@ def test_searching_waits_for_the_upgrade(world, ann):
     world._cluster.set_level(8)
     assert ann.call("lots.find")["code"] == "upgrading"
     assert needed_features(assemble([game()]))["game"][0] == 9
+
+
+def test_the_guide_s_auction():
+    names = {"__name__": __name__}
+    exec(compile("\n".join(python_blocks("search.md")), "search.md", "exec", dont_inherit=True), names)
+    world, card = TestWorld([names["plugin"]]), {"title": "Owl", "level": 1}
+    lot = world.create("lot", card=card, price=5, seller="bob")
+    page = world.login("ann").call("auction.search", title="o", most=5)
+    assert page["items"] == [{"lot": lot, "card": card, "price": 5}]
