@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 from unicodedata import normalize
 
 from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.parts import part
 from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
+from connserver.parts.profile_search import ProfileSearch
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.plugin.verdicts import approved_text
@@ -54,23 +55,47 @@ class Profiles(Part):
     Names that contain one of the `blocked_words` (see `WordFilter`) are refused, or masked if they come from
     a token. Muted players cannot change their name. Override `check` to add rules of your own.
 
-    The stored kind is `NAME-card`.
+    With `searchable=True`, clients call `profile.search` with a `prefix` of a display name and optionally
+    `after`. It returns a `Page` whose items have `user` (the login name), `name` and `picture`.
+
+    The stored kinds are `NAME-card` and, with a search, `NAME-sweep`.
     """
 
     def __init__(
-        self, plugin: Plugin, name: str, *, pictures: Iterable[str] = (), blocked_words: Iterable[str] = ()
+        self,
+        plugin: Plugin,
+        name: str,
+        *,
+        pictures: Iterable[str] = (),
+        blocked_words: Iterable[str] = (),
+        searchable: bool = False,
     ) -> None:
         self._blocked_words = WordFilter(blocked_words)
         self._pictures = frozenset(pictures)
+        self._is_searchable = searchable
         super().__init__(plugin, name)
+        if searchable:
+            ProfileSearch(plugin, name, self.Card, self._list_player)
 
-    @part.kind("card", index=["player"])
+    @part.kind("card", index=["player"], search=lambda self: ["listed_as"] if self._is_searchable else [])
     class Card(Object):
+        PART: ClassVar[Any]
+
         player: str
         name: str = ""
         picture: str = ""
         login_name: str = ""  # from the claims of the last login
         login_picture: str = ""
+        listed_as: str | None = None  # the display name, once a search has needed it
+
+        def profile(self) -> dict[str, str]:
+            return {
+                "name": self.name or self.login_name or default_display_name(self.player),
+                "picture": self.picture if self.picture in self.PART._pictures else self.login_picture,
+            }
+
+        def found(self, ctx: Context) -> dict[str, str]:
+            return {"user": self.player, **self.profile()}
 
     def _card(self, ctx: Context, me: Object) -> Card | None:
         return next(iter(ctx.objects.where(self.Card, player=me.named)), None)
@@ -81,12 +106,17 @@ class Profiles(Part):
     @part.hook("profile", "profile")
     def _profile(self, ctx: Context, me: Object) -> dict[str, str]:
         card = self._card(ctx, me)
-        if card is None:
-            return {"name": default_display_name(me.named), "picture": ""}
-        return {
-            "name": card.name or card.login_name or default_display_name(me.named),
-            "picture": card.picture if card.picture in self._pictures else card.login_picture,
-        }
+        return {"name": default_display_name(me.named), "picture": ""} if card is None else card.profile()
+
+    def _list_player(self, ctx: Context, me: Object) -> bool:
+        card = self._ensure_card(ctx, me)
+        is_new, card.listed_as = card.listed_as is None, card.profile()["name"]
+        return is_new
+
+    def _publish(self, ctx: Context, me: Object, card: Card) -> None:
+        if card.listed_as is not None:  # also while the search is switched off
+            self._list_player(ctx, me)
+        ctx.update_profile(me)
 
     @part.hook("logged-in", "on_join")
     def _store_claims(self, ctx: Context, me: Object) -> None:
@@ -102,7 +132,7 @@ class Profiles(Part):
             ctx.check("speech", me)
             card.login_name = self._blocked_words.mask(visible_text(claimed_name[:MAX_INPUT_CHARS]))
         if self._profile(ctx, me) != previous:
-            ctx.update_profile(me)
+            self._publish(ctx, me, card)
 
     @part.method("set", rate_hz=1)
     def _set(
@@ -115,7 +145,7 @@ class Profiles(Part):
             if picture and picture not in self._pictures:
                 raise Refused("bad_picture", f"choose one of {', '.join(sorted(self._pictures)) or 'none'}")
             card.picture = picture
-        ctx.update_profile(me)
+        self._publish(ctx, me, card)
         return self._profile(ctx, me)
 
     def _accept_name(self, ctx: Context, me: Object, name: str) -> str:

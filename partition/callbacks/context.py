@@ -464,10 +464,10 @@ class RunContext(Context):
         callee = self.plain_method(callback)
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
-        continuation = self.continuation(then)
+        continuation, users = self.continuation(then), self.plugins.kind_of_user()
         self.add(
             EachObject(
-                kind=self.plugins.kinds.of_class(kind).name,
+                kind=(users if kind is users.cls else self.plugins.kinds.of_class(kind)).name,
                 origin=self.me or 0,
                 method=callee.name,
                 arguments=self.checked_arguments(callee, continuation, arguments),

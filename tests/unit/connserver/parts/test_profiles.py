@@ -153,3 +153,27 @@ def test_a_picture_that_a_reload_removes_is_no_longer_shown() -> None:
     ann.call("profile.set", picture="fox")
     world.use(game("owl"))
     assert ann.call("profile.get")["picture"] == ""
+
+
+@pytest.mark.filterwarnings("ignore:kind profile-sweep", "ignore:Released clients")
+def test_a_search_finds_current_names_also_of_players_from_before_it() -> None:
+    def game(searchable: bool) -> list[Plugin]:
+        Profiles(version := Plugin("game", "1"), "profile", searchable=searchable)
+        return [version]
+
+    def found(prefix: str) -> list[str]:
+        world.advance(2)
+        return [each["user"] for each in ann.call("profile.search", prefix=prefix)["items"]]
+
+    world = TestWorld(game(False))
+    ann, _ = world.login("ann"), world.login("shane")
+    ann.call("profile.set", name="Sharky")
+    assert ann.call("profile.search", prefix="")["error"] == "unknown_method"
+    world.use(game(True))
+    world.login("shaun")
+    assert found("SHA") == ["shane", "ann", "shaun"]
+    world.use(game(False))
+    ann.call("profile.set", name="Owl")
+    world.use(game(True))
+    assert found("sha") == ["shane", "shaun"] and found("o") == ["ann"]
+    world.check()

@@ -1,0 +1,62 @@
+"""Finds players by their display names, for `Profiles(searchable=True)`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypedDict
+
+from connserver import Context, Object, Page, Plugin, Reply, Result
+from connserver.parts import part
+from connserver.parts.part import Part
+
+
+class FoundPlayer(TypedDict):
+    """A player's login name and profile."""
+
+    user: str
+    name: str
+    picture: str
+
+
+class ProfileSearch(Part):
+    """`list_player` stores a user's display name in a `card`, and returns whether that is the first time."""
+
+    def __init__(
+        self, plugin: Plugin, name: str, card: Any, list_player: Callable[[Context, Object], bool]
+    ) -> None:
+        self._card, self._list_player = card, list_player
+        super().__init__(plugin, name)
+
+    @part.method("search", rate_hz=4)
+    def _search(
+        self, ctx: Context, me: Object, prefix: str, after: str | None = None
+    ) -> Reply[Page[FoundPlayer]]:
+        where = {"listed_as starts": prefix.lstrip()}
+        return ctx.objects.search(
+            self._card, where=where, order_by="listed_as", after=after, show=self._card.found
+        )
+
+    # The first login starts one sweep, which lists the players from before the game had a search.
+
+    @part.kind("sweep", undo="skip")
+    class _Sweep(Object):
+        is_started: bool = False
+
+    @part.hook("list-newcomer", "on_join")
+    def _on_join(self, ctx: Context, me: Object) -> None:
+        if self._list_player(ctx, me):
+            ctx.call(ctx.objects.named(self._Sweep, self.name), self._claim, then=self._list_everyone)
+
+    @part.internal("claim-sweep", create=True)
+    def _claim(self, ctx: Context, me: _Sweep) -> bool:
+        is_first, me.is_started = not me.is_started, True
+        return is_first
+
+    @part.internal("list-everyone")
+    def _list_everyone(self, ctx: Context, me: Object, result: Result[bool]) -> None:
+        if result.value:
+            ctx.each(type(me), self._list)
+
+    @part.internal("list")
+    def _list(self, ctx: Context, me: Object) -> None:
+        self._list_player(ctx, me)
