@@ -142,9 +142,11 @@ class Group:
         self._logins = WaitingLogins(self, background)
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
+        self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self.session_services = SessionServices(
             core,
             self.sync,
+            self.people,
             self._http_answers,
             self.jobs,
             self.worlds.players.left_reason,
@@ -168,7 +170,6 @@ class Group:
         self.undos = Undos(core, self.worlds.zones, self.recall)
         self.client_calls = ClientCalls(self)
         self.http = HttpRequests(self, self._http_answers)
-        self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self.background_work = BackgroundWork(core, self.people, background)
         dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new, core.stops.seconds_since)

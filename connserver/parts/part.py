@@ -23,7 +23,7 @@ R = TypeVar("R", bound=type[RoomObject])
 
 Event = Literal[
     "login", "admit", "profile", "on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http",
-    "on_payment", "on_profile", "on_export", "on_delete",
+    "on_payment", "on_profile", "on_export", "on_delete", "gate",
 ]  # fmt: skip
 """The decorators of `Plugin` that take no options."""
 

@@ -107,6 +107,14 @@ class Context(ABC):
 
     @property
     @abstractmethod
+    def build(self) -> int:
+        """The [build number](gate.md#builds) that the calling client has sent, or 0.
+
+        It is also 0 in inputs, and in the hooks of rooms and avatars. A modified client can send any number.
+        """
+
+    @property
+    @abstractmethod
     def claims(self) -> Mapping[str, Any]:
         """The claims about the user that came with the calling client's login.
 

@@ -48,6 +48,7 @@ class MethodDeclaration:
     rate_hz: float
     source: SourceLine
     guard: str = ""
+    gated: bool = True
     payment: bool = False
 
 

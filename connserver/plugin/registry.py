@@ -94,6 +94,7 @@ class Plugin:
         self.deletions: list[HookDeclaration] = []
         self.exports: list[HookDeclaration] = []
         self.guards: list[GuardDeclaration] = []
+        self.gates: list[HookDeclaration] = []
         self.admissions: list[HookDeclaration] = []
         self.rooms: list[RoomDeclaration] = []
         self.http_routes: list[HttpDeclaration] = []
@@ -264,6 +265,7 @@ class Plugin:
         roles: Iterable[str] = (),
         rate_hz: float = 0.0,
         guard: str = "",
+        gated: bool = True,
         payment: bool = False,
     ) -> Callable[[F], F]:
         """Declare a method that clients call by sending a message whose `msg` is `name`, such as `chat.say`.
@@ -274,6 +276,7 @@ class Plugin:
           All sessions and HTTP requests of a user share it. With 0, only the connection's rate limit applies.
         * `guard`: a topic whose guards (`@plugin.guard`) run before the method. With `"speech"`, muted
           players are refused.
+        * `gated`: with False, `@plugin.gate` does not run before the method. `payment` implies that.
         * `payment`: the method delivers something that the player paid money for, such as an in-app purchase.
           `cs-cluster undo` leaves its changes alone, and `@plugin.on_payment` handlers run. It does not
           prevent a receipt from being redeemed twice; `Purchases` does.
@@ -299,6 +302,7 @@ class Plugin:
                     roles=frozenset(as_names(roles)),
                     rate_hz=float(rate_hz),
                     guard=guard,
+                    gated=gated,
                     payment=payment,
                     source=source_of(function),
                 )
@@ -535,9 +539,21 @@ class Plugin:
         client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set. Returning
         False also refuses the login, as in every [access check](plugins.md#access-checks).
 
-        Existing sessions are not affected; end them with `ctx.kick`.
+        `ctx.roles` and `ctx.build` are those of the login. Existing sessions are not affected; end them with
+        `ctx.kick`, or use `Plugin.gate`.
         """
         self.admissions.append(self._hook(function))
+        return function
+
+    def gate(self, function: F) -> F:
+        """Declare a handler that can refuse any client's logins, resumes, joins and calls.
+
+        The signature is `def gate(ctx: Context)`, optionally with `method: str`. It decides from `ctx.roles`,
+        `ctx.build` and the game's state, raises `Refused`, and must not change or send anything. Connected
+        clients that could no longer log in are disconnected. Operators' commands and payments always pass.
+        See [The gate](gate.md).
+        """
+        self.gates.append(self._hook(function))
         return function
 
     def on_join(self, function: F) -> F:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver import __version__
 from connserver.errors import ClientError
-from connserver.limits import PROTOCOL_VERSION, Limits
+from connserver.limits import LARGEST_INTEGER, PROTOCOL_VERSION, Limits
 from connserver.protocol.conversion import convert
 from connserver.protocol.model import Message, Value
 
@@ -47,6 +47,15 @@ def hello_fields(
         "time_ms": int((now + world_offset) * 1000),
         **_offset_field(world_offset),
     }
+
+
+def read_build(value: Value) -> int:
+    """Return a client's build number, or 0. Nothing is an error, because release 0.6.0 ignored the field."""
+    try:
+        build = convert(value or 0, int)
+    except ValueError:
+        return 0
+    return build if isinstance(build, int) and 0 <= build <= LARGEST_INTEGER else 0
 
 
 def time_fields(now: float, world_offset: float) -> Message:

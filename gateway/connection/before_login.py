@@ -78,11 +78,11 @@ class FirstRequests(Struct, frozen=True):
 
 
 def handle_before_login(
-    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext
+    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext, build: int = 0
 ) -> LocalReply | FirstRequests:
     """Handle a message before login. Raises ClientError if it is invalid or needs a session.
 
-    `number` is the connection's number, and `address` is the client's address.
+    `number` is the connection's number. `address` and `build` are the client's.
     """
     match message["msg"]:
         case "hello":
@@ -103,12 +103,12 @@ def handle_before_login(
             identity = _identify(message, address, context)
             # the token has been verified; it must not get into any log
             shown = {name: value for name, value in message.items() if name != "token"}
-            return _login(identity, shown, number, address, encoding, context)
+            return _login(identity, shown, number, address, encoding, context, build)
         case "session.resume":
-            return _resume(message, number, address, encoding, context)
+            return _resume(message, number, address, encoding, context, build)
         case method if not context.authenticator.implicit or method == "logout":
             raise ClientError("unauthorized", f"{method!s} needs a session: send `login` first")
-    implicit = _login(_identify({}, address, context), None, number, address, encoding, context)
+    implicit = _login(_identify({}, address, context), None, number, address, encoding, context, build)
     implicit.items.append((RequestKind.CALL, pack(message)))
     return implicit
 
@@ -140,11 +140,14 @@ def _login(
     address: str,
     encoding: Encoding,
     context: GatewayContext,
+    build: int,
 ) -> FirstRequests:
     if message is not None and identity.proof is not None:
         message = _head(message)
     digest = context.secrets.digest(number)
-    login = replace(login_of(identity, address), next=digest, encoding=int(encoding), message=message)
+    login = replace(
+        login_of(identity, address), next=digest, encoding=int(encoding), message=message, build=build
+    )
     group = home_of_user(login.user, context.groups)
     return FirstRequests(group, [(RequestKind.LOGIN, pack(login.fields()))], begins_session=True)
 
@@ -178,7 +181,7 @@ def _head(message: Message) -> Message:
 
 
 def _resume(
-    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext
+    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext, build: int
 ) -> FirstRequests:
     argument = message.get("resume")
     token = argument if isinstance(argument, str) else ""
@@ -193,5 +196,6 @@ def _resume(
         "encoding": int(encoding),
         "address": address,
         "message": _head(message),
+        **({"build": build} if build else {}),
     }
     return FirstRequests(group, [(RequestKind.RESUME, pack(body))], begins_session=True)

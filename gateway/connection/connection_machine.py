@@ -19,6 +19,7 @@ from connserver.errors import ClientError
 from connserver.limits import LOGIN_LIMIT
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding, read_head
+from connserver.protocol.hello import read_build
 from connserver.protocol.model import Message, pack
 from gateway.admission import Allowance
 from gateway.connection import replies
@@ -126,6 +127,7 @@ class ConnectionMachine:
     """
 
     __slots__ = (
+        "_build",
         "_final_close",
         "_has_sent_close",
         "_may_resume",
@@ -167,6 +169,7 @@ class ConnectionMachine:
         self._refusal: ClientError | CloseConnection | None = None
         self._may_resume = False
         self._refused_logins = 0
+        self._build = 0
 
     @property
     def is_closed(self) -> bool:
@@ -431,7 +434,9 @@ class ConnectionMachine:
         try:
             if message["msg"] == "hello":
                 self._read_hello(message)
-            step = handle_before_login(message, self.number, self.address, self.encoding, context)
+            step = handle_before_login(
+                message, self.number, self.address, self.encoding, context, self._build
+            )
         except ClientError as error:
             self._out.send(replies.error_reply(message, error))
             if error.code == LOGIN_LIMIT:
@@ -449,6 +454,7 @@ class ConnectionMachine:
         return len(step.items)
 
     def _read_hello(self, message: Message) -> None:
+        self._build = read_build(message.get("build", self._build))
         self.reads_names_only = message.get("client") == NAMES_ONLY
         self.uses_padding = accepts_padding(message, self.encoding)
         if "waiting_ms" in message:

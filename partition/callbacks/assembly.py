@@ -30,6 +30,7 @@ from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.callbacks.exports import add_export_methods
+from partition.callbacks.gate_assembly import gate_method
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import (
     add_kind,
@@ -180,6 +181,7 @@ class _Callbacks:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
             checker = replace(checker, function=as_check(guard.function, IN_GUARD))
             self._table.guards.setdefault(guard.topic, []).append(checker)
+        self._table.gates += [gate_method(gate, self._plugin) for gate in self._plugin.gates]
         for background in self._plugin.backgrounds:
             self._add_background(background)
         known = {name for kind in self._plugin.kinds for name in names_in_migrations(self._plugin, kind)}
@@ -210,6 +212,7 @@ class _Callbacks:
             roles=declared.roles,
             rate_hz=declared.rate_hz,
             guard=declared.guard,
+            gated=declared.gated,
             payment=declared.payment,
         )
 
@@ -275,7 +278,7 @@ class _Callbacks:
         if other is not None:
             declared.source.refuse(
                 f"{declared.name}: only one attached plugin can have a @plugin.login callback, and plugin "
-                f"{other.plugin} has {other.name}"
+                f"{other.plugin} has {other.name}; to add a condition, use @plugin.gate or @plugin.admit"
             )
         self._table.login = self._about_user(
             declared, login_function(declared.function, declared.name), "a login callback"

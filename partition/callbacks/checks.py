@@ -78,6 +78,13 @@ def as_check(function: Callable[..., Any], remedy: Remedy, *, can_commit: bool =
     return with_remedy(check, remedy)
 
 
+def require_read_only(context: RunContext, reason: str) -> None:
+    """Fail a check that has run if it has changes or effects, which nothing would apply."""
+    if context.effects:
+        raise ValueError(reason)
+    context.transaction.refuse_changes(reason)
+
+
 def context_first(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return a method `(self, ctx, …)` in the form in which the dispatcher calls it, `(ctx, me, …)`."""
     return lambda ctx, me, /, *positional, **keywords: method(me, ctx, *positional, **keywords)

@@ -176,9 +176,13 @@ class RunContext(Context):
         return self.caller.roles
 
     @property
+    def build(self) -> int:
+        return self.caller.build
+
+    @property
     def claims(self) -> Mapping[str, Any]:
         session = self.caller.session
-        is_near = session >> 48 == self.transaction.partition
+        is_near = not session or session >> 48 == self.transaction.partition
         return copied(self._environment.people.claims(session)) if is_near else {}
 
     @property

@@ -379,7 +379,7 @@ def any_durable(effects: list[CallEffect]) -> bool:
 
 
 class Caller(Record, kw_only=True, omit_defaults=True):
-    """The session that caused a callback, with its user's ID, name and roles.
+    """The session that caused a callback, with its user's ID, name and roles, and its client's build.
 
     For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
@@ -394,6 +394,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     depth: int = 0
     http: bool = False
     source: int = 0
+    build: int = 0
 
     @property
     def sender(self) -> str:

@@ -27,6 +27,11 @@ def is_login_continuation(function: Callable[..., Any]) -> bool:
     return has_user and "result" in parameters
 
 
+def refuses_build(login: Method | None) -> bool:
+    """Whether a login handler lacks a `build` argument of its own, which is unrelated to `ctx.build`."""
+    return login is not None and not (login.signature.rest or login.signature.takes("build"))
+
+
 def login_function(function: Callable[..., Any], name: str) -> Callable[..., Any]:
     """The callback with its `Login` converted to a map. No other value accepts the login."""
 

@@ -54,6 +54,7 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
         *plugin.admissions,
         *plugin.http_routes,
         *plugin.guards,
+        *plugin.gates,
         *plugin.exports,
         *plugin.profile_changes,
     ]

@@ -61,6 +61,7 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     room: str = ""
     fast: bool = False
     guard: str = ""
+    gated: bool = True
     payment: bool | Literal["refund"] = False
     step_hz: float = 0.0
     after_commit: bool = False
@@ -68,6 +69,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     """For a room: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """For an entity: the name of the method that `function` calls."""
+
+    @property
+    def is_gated(self) -> bool:
+        """Whether gates can refuse it. They cannot refuse what a player has already paid for."""
+        return self.gated and not self.payment
 
     @property
     def is_built_in(self) -> bool:
@@ -295,6 +301,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     deletions: list[Method] = field(default_factory=list)
     exports: list[Method] = field(default_factory=list)
     guards: dict[str, list[Method]] = field(default_factory=dict)
+    gates: list[Method] = field(default_factory=list)
     admissions: list[Method] = field(default_factory=list)
     https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
     providers: list[Provider] = field(default_factory=list)

@@ -104,7 +104,7 @@ CHECK: Final = Policy(
     WhenBlocked.HOLD,
     OnFailure.REPLY,
     stale_reads=True,
-    handlers="Guards, `login`, `admit`",
+    handlers="Gates, guards, `login`, `admit`",
     is_stored=True,
     admits=True,
 )

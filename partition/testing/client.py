@@ -33,6 +33,7 @@ class Client:
     * `user`: the login name.
     * `oid`: the ID of the user object.
     * `address`: the IP address from which it logs in and resumes.
+    * `build`: the build number with which it logs in and resumes.
     * `closed`: the reason why the server closed the connection; empty while it is open.
 
     Example:
@@ -49,6 +50,8 @@ class Client:
         self.roles = roles
         self.proof: Message = {}
         self.address = ""
+        self.build = 0
+        self.resume_error: Message = {}
         self.oid = format_oid(named_id("user", user))
         self.closed = ""
         self.connection = connection
@@ -175,6 +178,7 @@ class Client:
             number = message.get("id")
             if message["msg"] == "session.resume" and message["status"] != 0:
                 self.closed, self.connected = str(message["error"]), False
+                self.resume_error = message
             if type(number) is not int or not self.connected:
                 return
             request = self.unanswered.pop(number, None)

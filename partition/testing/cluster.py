@@ -28,6 +28,7 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.protocol.hello import read_build
 from connserver.protocol.ids import Groups, even_groups, local_of, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
 from connserver.telemetry.lines import scrub
@@ -35,6 +36,7 @@ from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
+from partition.callbacks.login_handlers import refuses_build
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.group import Group
 from partition.kernel.stops import STOPS_LOCAL
@@ -228,7 +230,10 @@ class Cluster:
         """Log a user in on a new connection; returns the client and the reply."""
         connection = self.new_connection()
         client = self.clients[connection] = Client(self, user, roles, connection)
-        client.proof, client.address = proof or {}, address
+        client.proof, client.address = dict(proof or {}), address
+        client.build = read_build(client.proof.get("build"))
+        if refuses_build(self.plugins.login):
+            client.proof.pop("build", None)
         client.unanswered[LOGIN] = {"msg": "login", "id": LOGIN}
         self._repeat(client)
         self.settle()
@@ -283,7 +288,7 @@ class Cluster:
         self, client: Client, kind: RequestKind, sequence: int, body: Message | None, cause: str
     ) -> None:
         if body is not None and kind is not RequestKind.CALL:
-            body = {**body, "address": client.address}
+            body = {**body, "address": client.address, "build": client.build}
         data = pack(body) if body is not None else b""
         self.request(self.group_of(client.oid), client.connection, kind, sequence, data, cause)
 
@@ -630,7 +635,7 @@ class Cluster:
 
     def _resume(self, client: Client) -> None:
         self._reconnect(client)
-        client.closed = ""
+        client.closed, client.resume_error = "", {}
         body: Message = {
             "resume": client.token,
             "next": f"{client.connection}",
@@ -710,6 +715,8 @@ class Cluster:
         self.clients = {}
         for client, state in checkpoint.clients:
             client._restore(state)
+            if session := self.groups[client.group].sessions.at(self._gateway, client.connection):
+                session.address, session.has_address = client.address, True
             self.clients[client.connection] = client
         if self.plugins.worlds:
             for group in self.groups:

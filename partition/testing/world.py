@@ -181,6 +181,7 @@ class TestWorld:
         * `address`: the client's IP address, for `ctx.address`.
         * `proof`: additional login fields. They are passed to the `@plugin.login` handler, which then
           determines the roles. Without such a handler, they stand in for token claims (`ctx.claims`).
+          `build=7` sets `ctx.build`, and reaches that handler only if it has such a parameter.
         """
         user = user or player_of(proof.get("token"))
         if not user:
@@ -231,9 +232,11 @@ class TestWorld:
         """Resume the client's session on a new connection, and deliver the events it missed.
 
         Raises `ClientError` with the error `session_expired` if the client was disconnected for too long and
-        has to log in again.
+        has to log in again, and with the gate's `code` if that turns it away.
         """
         self._cluster.resume(client)
+        if client.resume_error.get("gate"):
+            raise error_of(client.resume_error)
         if client.closed:
             raise ClientError(client.closed, "the session has ended; log in again")
 

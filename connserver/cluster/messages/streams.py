@@ -124,6 +124,7 @@ class LoginRequest(Record, kw_only=True, omit_defaults=True):
     * `other_names`: alternative forms of the user's name, for OTHER_NAME.
     * `until`, `claims`: the expiry and the claims of the user's token.
     * `proof`: the credentials to check, if a plugin is the login provider.
+    * `build`: the build number from the client's `hello`.
     * `next`: the digest of the secret with which the client can resume the session on another connection.
     * `message`: the login message to reply to. Without it, the login is implicit.
     """
@@ -135,6 +136,7 @@ class LoginRequest(Record, kw_only=True, omit_defaults=True):
     until: float | None = None
     claims: dict[str, Any] = field(default_factory=dict)
     proof: dict[str, Any] | None = None
+    build: int = 0
     next: str = ""
     encoding: int | None = None
     message: dict[str, Any] | None = None

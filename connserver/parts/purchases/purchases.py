@@ -134,7 +134,8 @@ class Purchases(part.Part):
         """Return whether the player holds a permanent product from any store: bought, restored or shared."""
         return self._checkout is not None and product in self._checkout.fulfillment.owned(ctx, me)
 
-    @part.method("redeem", payment=lambda self: not self._checkout)  # a checkout marks only the delivery
+    # A checkout marks only the delivery as a payment.
+    @part.method("redeem", gated=False, payment=lambda self: not self._checkout)
     def _redeem(
         self, ctx: Context, me: Object, receipt: str, store: str = ""
     ) -> Reply[RedeemedPurchase] | Result:

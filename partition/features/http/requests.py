@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
 from connserver.plugin.http import KEY_HEADER, HttpResponse, path_of
+from connserver.protocol.hello import read_build
 from connserver.protocol.ids import named_id, object_id, partition_of
 from connserver.protocol.model import Message, pack
 from connserver.protocol.names import user_name_problem
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
 
 HTTP: Final = "http"
 """The `msg` of replies to gateways."""
+
+BUILD_HEADER: Final = "connserver-build"
 
 DAY_S: Final = 86_400
 PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
@@ -112,7 +115,7 @@ class HttpRequests:
             return
         with self._group.people.request_from(http_call.address):
             try:
-                caller = self._authenticate(http_call, route, target)
+                caller, claims = self._authenticate(http_call, route, target)
                 if self._answers.conflicts(slot, key.content):
                     raise ClientError("conflict", OTHER_CONTENT)
                 if self._join_earlier(slot, source):
@@ -120,6 +123,9 @@ class HttpRequests:
                 if self._steps.resume(request):
                     self._track(request, route, sent, key, target)
                     return
+                if caller.user:
+                    method = route.run if route else self._group.plugins.methods[http_call.call]
+                    self._group.session_services.gate.check_http(method, caller, http_call.address, claims)
                 if (
                     caller.user or key.kept_s != PLUGIN_KEY_RETENTION_S
                 ):  # a payment provider's webhook has no budget
@@ -236,15 +242,18 @@ class HttpRequests:
 
     # --- answering ---
 
-    def _authenticate(self, http_call: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
-        """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
+    def _authenticate(
+        self, http_call: HttpCall, route: HttpRoute | None, target: Target
+    ) -> tuple[Caller, Message]:
+        """The sender and its claims. ClientError if it may not make the request, or see its stored answer."""
         if route is not None and not route.is_users:
-            return WEBHOOK_CALLER
+            return WEBHOOK_CALLER, {}
         login = http_call.identity()
         assert login is not None, "a user's request has no target without a token"
-        caller = self._users.authenticate(login)
+        build = read_build(http_call.headers.get(BUILD_HEADER))
+        caller, claims = self._users.authenticate(replace(login, build=build))
         if route is not None:
-            return caller
+            return caller, claims
         method = self._group.plugins.methods.get(http_call.call)
         if method is None:
             raise ClientError("unknown_method", f"there is no method {http_call.call}")
@@ -253,7 +262,7 @@ class HttpRequests:
             raise ClientError("forbidden", reason)
         if (error := missing_role(method, caller)) is not None:
             raise error
-        return caller
+        return caller, claims
 
     def _run(
         self,

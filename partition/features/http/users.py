@@ -14,6 +14,7 @@ from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import GUEST_ROLE
 from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from partition.callbacks.effects import SYSTEM_CALLER, Caller
 from partition.messages.pending_requests import PendingRequest
@@ -38,8 +39,8 @@ class HttpUsers:
         self._group = group
         self._new: dict[int, _NewUser] = {}
 
-    def authenticate(self, login: LoginRequest) -> Caller:
-        """The caller for a token; ClientError if the login would be refused. Creates no user."""
+    def authenticate(self, login: LoginRequest) -> tuple[Caller, Message]:
+        """A token's caller and claims; ClientError if the login would be refused. Creates no user."""
         group, name, user = self._group, login.user, named_id(USER, login.user)
         grant, error = group.session_services.logins.authenticate(user, name, login)
         if error is not None and error.error == "bad_argument":  # such as a password in place of a token
@@ -49,7 +50,9 @@ class HttpUsers:
         roles = grant.roles | group.session_services.roles.of(user)
         if GUEST_ROLE in roles:
             raise ClientError("forbidden", "guests need a session: connect as a client")
-        return Caller(user=user, session=0, name=name, roles=roles, http=True)
+        return Caller(
+            user=user, session=0, name=name, roles=roles, http=True, build=login.build
+        ), grant.claims
 
     def open(self, caller: Caller) -> bool:
         """Create the caller's object if it is missing; ClientError if that is refused.

@@ -58,6 +58,7 @@ class Scheduler:
                 worlds.ticks,
                 worlds.zones.states,
                 rooms.members,
+                sessions.gate,
                 sessions.presence,
                 held_calls,
                 self.sweeps,
@@ -74,6 +75,7 @@ class Scheduler:
             ],
             slow=(
                 rooms.downtime,
+                sessions.gate,
                 waiting_logins,
                 expiry,
                 http_answers,

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from connserver.errors import ClientError
 from connserver.protocol.model import Message
+from partition.callbacks.checks import require_read_only
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.invocation import Invocation
@@ -51,6 +52,4 @@ def _run_read_only(guard: Method, context: RunContext, *positional: Any, **keywo
     """Run a guard outside a handler, where nothing would apply its changes or effects."""
     guard.function(context, *positional, **keywords)
     reason = f"the guard {guard.name} must not change or send anything; do that in the guarded method"
-    if context.effects:
-        raise ValueError(reason)
-    context.transaction.refuse_changes(reason)
+    require_read_only(context, reason)

@@ -97,6 +97,8 @@ class ClientCalls:
             group.reply_sender.reply(request, {}, refusal, durable=False)
             return
         try:
+            if group.dispatcher.plugins.gates:
+                group.session_services.gate.check_call(session, msg)
             self._run(session, request, message)
         except ClientError as error:
             group.reply_sender.reply(request, {}, error, durable=False)

@@ -8,7 +8,9 @@ from __future__ import annotations
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.hello import read_build
 from connserver.protocol.model import Message
+from partition.features.sessions.gate import Gate
 from partition.features.sessions.logins import address_in, send_binding
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.presence import Presence
@@ -33,12 +35,14 @@ class Connections:
         presence: Presence,
         shared: SharedState,
         router: CallRouter,
+        gate: Gate,
     ) -> None:
         self._sessions = sessions
         self._turn = sessions.turn
         self._memberships = memberships
         self._presence = presence
         self._shared = shared
+        self._gate = gate
         self._unconfirmed: set[Binding] = set()
         """Connections whose gateway was asked to confirm that the client is still waiting for its resume."""
         router.handle(EventsDropped, self._on_events_dropped)
@@ -111,6 +115,10 @@ class Connections:
         self._unconfirmed.discard(binding)
         known = self._sessions.get(oid)
         error = self._shared.rates.refusal(known.user) if known is not None else None
+        if error is None and known is not None and known.token_index(digest) >= 0:
+            build = read_build(body.get("build"))
+            if (error := self._gate.resume_refusal(known, build, address_in(body))) is None:
+                known.build = build
         following = str(body["next"])
         resumed = self._sessions.resume(oid, digest, following, request) if error is None else None
         if resumed is None:
@@ -122,7 +130,7 @@ class Connections:
             return
         session, former = resumed
         self._shared.user_states.hold_changes(binding)
-        session.address = address_in(body)
+        session.address, session.has_address = address_in(body), True
         if former is not None:
             close(self._turn, *former, CloseCode.REPLACED, "replaced")
         had, last, before = body.get("n"), session.events.last, self._turn.size
@@ -145,7 +153,7 @@ class Connections:
             return
         session = self._sessions.rebind(oid, digest, binding)
         if session is not None:
-            session.address = address_in(body)
+            session.address, session.has_address = address_in(body), True
             self._replay_direct(session, body)
         else:
             close(self._turn, *binding, CloseCode.SESSION_EXPIRED, "session_expired")

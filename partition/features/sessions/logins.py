@@ -15,10 +15,11 @@ from connserver.protocol.model import Message, Value
 from connserver.protocol.records import convert, replace
 from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks import policies
-from partition.callbacks.effects import SYSTEM_CALLER, Background, Outcome
+from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.invocation import Invocation, about_user
-from partition.callbacks.login_handlers import bind_continuation
+from partition.callbacks.login_handlers import bind_continuation, refuses_build
 from partition.features.sessions.erasures import Erasures
+from partition.features.sessions.gate import Gate, TurnedAway
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
@@ -76,6 +77,7 @@ class Logins:
         user_states: UserStates,
         token_roles: TokenRoles,
         erasures: Erasures,
+        gate: Gate,
         *,
         by_plugin: bool,
         new_users: AddressLimit,
@@ -87,6 +89,7 @@ class Logins:
         self._user_states = user_states
         self._token_roles = token_roles
         self._erasures = erasures
+        self._gate = gate
         self._by_plugin = by_plugin
         self._new_users = new_users
         self.finished: tuple[LoginRequest, Background, Result] | None = None
@@ -103,7 +106,11 @@ class Logins:
             return
         if session is None:
             self._outcomes.executor.hold_if_lent(user)
-        grant, error = self.authenticate(user, name, login) if session is None else (LoginGrant(), None)
+        grant, error = (
+            self.authenticate(user, name, login, opens_session=True)
+            if session is None
+            else (LoginGrant(), None)
+        )
         if session is None and error is None:
             error = self._admit(user, name)
         if error is None:
@@ -111,7 +118,14 @@ class Logins:
                 binding, digest = (gateway, connection), login.next
                 self._user_states.hold_changes(binding)
                 session = self._sessions.open(
-                    user, name, grant.roles, binding, digest, roles_until=grant.until, claims=grant.claims
+                    user,
+                    name,
+                    grant.roles,
+                    binding,
+                    digest,
+                    roles_until=grant.until,
+                    claims=grant.claims,
+                    build=login.build,
                 )
                 session.address = login.address
                 self._token_roles.watch(session)
@@ -120,7 +134,8 @@ class Logins:
             send_binding(turn, session)
             self._user_states.send_own(session)
             fields = self._sessions.describe(session)
-        if message is None and error is not None and error.code in (NEW_USER_LIMIT, MEMORY_LIMIT):
+        is_limited = error is not None and error.code in (NEW_USER_LIMIT, MEMORY_LIMIT)
+        if message is None and (is_limited or isinstance(error, TurnedAway)):
             message = {}  # Even after an implicit login, the client must learn why, and how long to wait.
         if message is not None:
             answer = {**error.fields()} if error is not None else {"status": 0, **fields}
@@ -135,7 +150,7 @@ class Logins:
         if session.name not in (body.get("user"), *_names_in(body.get("other_names"))):
             reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
-        login = convert(body, LoginRequest)
+        login = replace(convert(body, LoginRequest), build=session.build)
         self._outcomes.executor.hold_if_lent(session.user)
         # Rate-limited, or a client could use its session to guess passwords.
         too_often, now = self._outcomes.dispatcher.too_often, self._outcomes.now
@@ -154,7 +169,7 @@ class Logins:
         self._outcomes.replies.reply(request, fields, durable=True)
 
     def authenticate(
-        self, user: int, name: str, login: LoginRequest
+        self, user: int, name: str, login: LoginRequest, *, opens_session: bool = False
     ) -> tuple[LoginGrant, ClientError | None]:
         """Return what a login grants, and the error if a plugin or a limit on new users refuses it.
 
@@ -167,21 +182,24 @@ class Logins:
         memory, stored = self._outcomes.dispatcher.memory, self._outcomes.dispatcher.store.size
         if is_new and memory is not None and not memory.has_room(stored):
             return LoginGrant(), memory.refusal("new users")
-        grant, error = self._ask_plugins(user, name, login)
+        grant, error = self._verify(user, name, login)
+        roles = grant.roles.union(self._sessions.granted_roles.get(user, ()))
+        if error is None and opens_session:
+            caller = Caller(user=user, session=0, name=name, roles=roles, build=login.build)
+            error = self._gate.login_refusal(caller, address, grant.claims)
+        error = error or self._refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
         if is_new and error is None:
             self._new_users.count(address, now)
         return grant, error
 
-    def _ask_plugins(
-        self, user: int, name: str, login: LoginRequest
-    ) -> tuple[LoginGrant, ClientError | None]:
+    def _verify(self, user: int, name: str, login: LoginRequest) -> tuple[LoginGrant, ClientError | None]:
         grant = LoginGrant(
             frozenset(login.roles or ()), inf if login.until is None else login.until, login.claims
         )
         error: ClientError | None = None
         if self._by_plugin and login.proof is not None:
             fields = {**login.proof, "user": name}
-            outcome = self._run_login_handler(user, fields, self._result_for(login))
+            outcome = self._run_login_handler(user, fields, login.build, self._result_for(login))
             if outcome.deferred:
                 (work,) = outcome.effects
                 assert isinstance(work, Background)
@@ -189,17 +207,23 @@ class Logins:
                 raise LoginMustWait(login, replace(work, address=login.address))
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             grant, error = _grant_in(outcome.result), outcome.error
-        return grant, error or self._refusal(name)
+        return grant, error
 
     def _run_login_handler(
-        self, user: int, fields: Message, finished: tuple[Background, Result] | None
+        self, user: int, fields: Message, build: int, finished: tuple[Background, Result] | None
     ) -> Outcome:
         """Run `@plugin.login` or, after the work for which it has waited, that work's `then`."""
         plugins = self._outcomes.plugins
         if plugins.login is None:
             reason = "no attached plugin has a @plugin.login callback, which this server requires"
             return Outcome(error=ClientError("unauthorized", reason))
-        run = Invocation(policies.LOGIN, plugins.login, None, SYSTEM_CALLER, partition=partition_of(user))
+        caller = replace(SYSTEM_CALLER, build=build)
+        run = Invocation(policies.LOGIN, plugins.login, None, caller, partition=partition_of(user))
+        if "build" in fields and refuses_build(plugins.login):
+            reason = (
+                "build: a login has no such argument; use the library's `build` option, or send it in `hello`"
+            )
+            return Outcome(error=ClientError("bad_argument", reason))
         if finished is None:
             run.arguments = fields
         else:
@@ -224,13 +248,13 @@ class Logins:
         """A request can release other held requests, which must not be authenticated by its result."""
         return self.finished[1:] if self.finished is not None and self.finished[0] == login else None
 
-    def _refusal(self, name: str) -> ClientError | None:
+    def _refusal(self, name: str, caller: Caller) -> ClientError | None:
         """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
         if (error := self._erasures.refusal(name)) is not None:
             return error
         for method in self._outcomes.plugins.admissions:
-            outcome = self._decide(about_user(policies.CHECK, method, name, SYSTEM_CALLER))
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
+            outcome = self._decide(about_user(policies.CHECK, method, name, caller))
+            self._outcomes.apply(outcome, caller)
             if outcome.error is not None:
                 return outcome.error
         return None

@@ -29,6 +29,7 @@ class People:
         self._sessions = sessions
         self._attendance = attendance
         self._request_address = ""
+        self._request_claims: Message | None = None
 
     def is_online(self, user: int) -> bool:
         """Whether a client of a user of this group is connected."""
@@ -64,15 +65,14 @@ class People:
         return granted.union(*(session.roles for session in self._sessions.of_user(user)))
 
     @contextmanager
-    def request_from(self, address: str) -> Iterator[None]:
-        """Set the client address for callbacks that run without a session, during a login or an HTTP
-        request.
-        """
-        self._request_address = address
+    def request_from(self, address: str, claims: Message | None = None) -> Iterator[None]:
+        """Describe the client to callbacks that run without a session: logins, gates and HTTP requests."""
+        outer = self._request_address, self._request_claims
+        self._request_address, self._request_claims = address, claims
         try:
             yield
         finally:
-            self._request_address = ""
+            self._request_address, self._request_claims = outer
 
     def address(self, caller: Caller) -> str:
         """The IP address of the client that caused a callback, or "".
@@ -87,4 +87,4 @@ class People:
     def claims(self, session: int) -> Message:
         """Return the claims from the login of a session in this group."""
         record = self._sessions.get(session)
-        return record.claims if record is not None else {}
+        return record.claims if record is not None else self._request_claims or {}

@@ -10,9 +10,11 @@ from partition.features.sessions.bots import Bots
 from partition.features.sessions.connections import Connections
 from partition.features.sessions.direct_messages import DirectMessages
 from partition.features.sessions.erasures import Erasures
+from partition.features.sessions.gate import Gate
 from partition.features.sessions.logins import Logins, new_user_limit
 from partition.features.sessions.memberships import LeftReason, Memberships
 from partition.features.sessions.missed_outputs import MissedOutputs
+from partition.features.sessions.people import People
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.profiles import Profiles
 from partition.features.sessions.roles import UserRoles
@@ -28,6 +30,7 @@ class SessionServices:
         self,
         core: Core,
         sync: StateSync,
+        people: People,
         http_answers: HttpAnswers,
         jobs: Jobs,
         left_reason: LeftReason,
@@ -44,6 +47,7 @@ class SessionServices:
         self.terminator = SessionTerminator(
             sessions, memberships, self.presence, outcomes, self.roles, core.router
         )
+        self.gate = Gate(core, people, self.presence)
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
             core.objects,
@@ -64,9 +68,10 @@ class SessionServices:
             sync.user_states,
             self.token_roles,
             self.erasures,
+            self.gate,
             by_plugin=login_by_plugin,
             new_users=new_user_limit(limits, len(router.groups)),
         )
-        self.connections = Connections(sessions, memberships, self.presence, sync.shared, router)
+        self.connections = Connections(sessions, memberships, self.presence, sync.shared, router, self.gate)
         self.bots = Bots(sessions, memberships, outcomes, router)
         self.direct_messages = DirectMessages(sessions, self.terminator, outcomes, router)

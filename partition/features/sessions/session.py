@@ -60,6 +60,7 @@ class StoredSession(StoredRecord):
     logged_in: float = 0.0
     roles_until: float = inf
     claims: Fields = msgspec.field(default_factory=dict)
+    build: int = 0
 
 
 class Session(Struct):
@@ -101,12 +102,16 @@ class Session(Struct):
     """When the token that granted `roles` expires, and the roles with it."""
     claims: Message = field(default_factory=dict)
     """The login's claims about the user, for `ctx.claims`."""
+    build: int = 0
+    """The build number that the client sent with its login or its latest resume."""
     lost: bool = False
     """Whether plugins and rooms have been notified of a disconnect; see `presence`."""
     transaction: tuple[RequestKey, float] | None = None
     """Its request that is fetching objects, and the world time at which that began. This is not stored."""
     address: str = ""
     """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
+    has_address: bool = True
+    """False from a failover until that report."""
 
     @property
     def token(self) -> str:
@@ -150,10 +155,11 @@ class Session(Struct):
             self.logged_in,
             self.roles_until,
             self.claims,
+            self.build,
         )
 
 
 def caller_of_session(session: Session) -> Caller:
     """The caller of this session's requests, with the roles from its login and those from operators."""
     roles = session.roles | session.granted_roles if session.granted_roles else session.roles
-    return Caller(user=session.user, session=session.oid, name=session.name, roles=roles)
+    return Caller(user=session.user, session=session.oid, name=session.name, roles=roles, build=session.build)

@@ -82,6 +82,8 @@ class SessionRegistry:
                 logged_in=record.logged_in or now,  # earlier releases did not store it
                 roles_until=record.roles_until,
                 claims=record.claims,
+                build=record.build,
+                has_address=False,
                 lost=record.place is None if record.lost is None else record.lost,
             )
             self._add(session)
@@ -179,12 +181,13 @@ class SessionRegistry:
         *,
         roles_until: float = inf,
         claims: Message | None = None,
+        build: int = 0,
     ) -> Session:
         """Create a session bound to this connection. `digest` is the digest of its resume token."""
         oid = self._objects.allocate(partition_of(user), BLOCK, BLOCK)
         session = Session(oid, user, name, roles, [digest], binding, 0.0, *self._create_caches(oid))
         session.logged_in, session.roles_until = self.turn.now, roles_until
-        session.claims = claims or {}
+        session.claims, session.build = claims or {}, build
         self._add(session)
         self._write(session)
         return session

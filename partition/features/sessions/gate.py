@@ -1,0 +1,192 @@
+"""Runs the plugins' gates before logins, resumes and calls, and repeatedly for connected sessions.
+
+Inputs bypass the session's group, so only a disconnect stops them. A gate can depend on anything, even the
+time, so sessions are polled. Nothing here is stored.
+
+Invariant: a gate that fails lets nothing new in, but costs nobody a session or a payment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from connserver.errors import ClientError
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.ids import partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.records import replace
+from partition.callbacks.effects import Caller
+from partition.callbacks.invocation import Invocation
+from partition.callbacks.plugin_table import Method
+from partition.callbacks.policies import CHECK
+from partition.features.core import Core
+from partition.features.sessions.people import People
+from partition.features.sessions.presence import Presence
+from partition.features.sessions.session import Session, caller_of_session
+from partition.features.sessions.termination import close
+from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.executor import RequestMustWait
+from partition.kernel.suspects import key_of
+from partition.objects.transaction import Blocked
+
+LOGIN: Final = "login"
+"""The `method` that asks whether a client may be connected at all."""
+UNGATED: Final = frozenset(
+    {"hello", "ping", "time", "methods", "login", "session.resume", "logout", "room.leave"}
+)
+"""The built-in methods that only maintain or end what a session already has."""
+
+RECHECK_S: Final = 1.0
+RECHECK_SESSIONS: Final = 500
+"""Sessions per RECHECK_S. This bounds both the cost of polling and the rate of disconnects."""
+
+MIN_RETRY_MS: Final = 5_000
+DEFAULT_RETRY_MS: Final = 30_000
+MAX_RETRY_MS: Final = 300_000
+
+MAX_TIMEOUTS: Final = 3
+SUSPEND_S: Final = 5.0
+"""After MAX_TIMEOUTS in a row, a gate fails for this long without running, or it would stall the group."""
+
+
+class GateFailed(ClientError):
+    """A gate has not decided."""
+
+    def __init__(self, incident: str | None) -> None:
+        reason = "the game cannot check who may play; try again later"
+        super().__init__(
+            "plugin_error", reason, code="gate_failed", retry_after_ms=DEFAULT_RETRY_MS, incident=incident
+        )
+
+
+class TurnedAway(ClientError):
+    """A client may not be connected. Its reply is marked, so that libraries can tell it from a ban."""
+
+    def fields(self) -> dict[str, str | int]:
+        return {**super().fields(), "gate": True}
+
+
+class Gate:
+    """Asks the gates of all plugins. The first objection counts."""
+
+    def __init__(self, core: Core, people: People, presence: Presence) -> None:
+        self._executor = core.executor
+        self._dispatcher = core.executor.dispatcher
+        self._sessions = core.sessions
+        self._turn = core.turn
+        self._people = people
+        self._presence = presence
+        self._unchecked: list[Session] = []
+        self._allowance = 0
+        """How many of these may be checked before the next interval."""
+        self._interval_began = -inf
+        self._timeouts: dict[Method, tuple[int, float]] = {}
+        """By gate: its consecutive timeouts, and the time of the last."""
+
+    # --- requests, which may get RequestMustWait ---
+
+    def check_call(self, session: Session, name: str) -> None:
+        """Raise ClientError unless a session may call a built-in method or a plugin's."""
+        method = self._dispatcher.plugins.methods.get(name)
+        is_gated = name not in UNGATED and (method is None or method.is_gated)
+        if is_gated and (
+            error := self._ask(name, caller_of_session(session), session.address, session.claims)
+        ):
+            raise error
+
+    def check_http(self, method: Method, caller: Caller, address: str, claims: Message) -> None:
+        """Raise ClientError unless a user may make an HTTP request, which is both a login and a call."""
+        for name in (LOGIN, method.name) if method.is_gated else ():
+            if error := self._ask(name, caller, address, claims):
+                raise self._turned_away(error, retries=True)
+
+    def login_refusal(self, caller: Caller, address: str, claims: Message) -> ClientError | None:
+        """Return why an authenticated user may not open a session."""
+        error = self._ask(LOGIN, caller, address, claims)
+        return error and self._turned_away(error, retries=isinstance(error, Blocked))
+
+    def resume_refusal(self, session: Session, build: int, address: str) -> ClientError | None:
+        """Return why a session may not continue on a new connection."""
+        error = self._ask(LOGIN, replace(caller_of_session(session), build=build), address, session.claims)
+        if error is None or isinstance(error, GateFailed | Blocked):
+            return None
+        return self._turned_away(error, retries=True)
+
+    def _turned_away(self, refusal: ClientError, *, retries: bool) -> TurnedAway:
+        """With `retries`, a temporary refusal is `unavailable`, after which even a library that knows no
+        gates keeps its session. Such a library adds no jitter to the delay, so that is done here.
+        """
+        delay_ms = refusal.retry_after_ms
+        if delay_ms is None and (refusal.code == "maintenance" or isinstance(refusal, Blocked)):
+            delay_ms = DEFAULT_RETRY_MS
+        if delay_ms is not None:
+            delay_ms = min(max(delay_ms, MIN_RETRY_MS), MAX_RETRY_MS)
+            delay_ms += self._dispatcher.random.randrange(min(delay_ms, DEFAULT_RETRY_MS))
+        error = "unavailable" if retries and delay_ms else "refused"
+        code = refusal.code or refusal.error
+        return TurnedAway(
+            error, refusal.reason, code=code, retry_after_ms=delay_ms, incident=refusal.incident
+        )
+
+    def _ask(self, name: str, caller: Caller, address: str, claims: Message) -> ClientError | None:
+        for gate in self._dispatcher.plugins.gates:
+            timeouts, last_at = self._timeouts.get(gate, (0, 0.0))
+            if timeouts >= MAX_TIMEOUTS and 0 <= self._turn.now - last_at < SUSPEND_S:
+                return GateFailed(None)
+            # Without the session, a gate sees the same before and after the login.
+            invocation = Invocation(CHECK, gate, None, replace(caller, session=0), None, (name,))
+            invocation.partition = partition_of(caller.user)
+            with self._people.request_from(address, claims):
+                outcome = self._executor.execute_now(invocation)
+            error = outcome.error
+            if error is not None and outcome.failed and error.error == "timeout":
+                self._timeouts[gate] = timeouts + 1, self._turn.now
+            elif timeouts:
+                del self._timeouts[gate]
+            if error is not None:
+                return GateFailed(error.incident) if outcome.failed else error
+        return None
+
+    # --- connected sessions ---
+
+    def next_due(self) -> float:
+        """Never: a worker ticks once a second anyway, and a `TestWorld` must be able to skip idle days."""
+        return inf
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Check the next sessions, and disconnect those that could not log in now."""
+        if not (gates := self._dispatcher.plugins.gates):
+            return
+        if not 0 <= self._turn.now - self._interval_began < RECHECK_S:
+            self._interval_began, self._allowance = self._turn.now, RECHECK_SESSIONS
+            self._unchecked = self._unchecked or self._sessions.all()
+        if not (self._unchecked and self._allowance):
+            return
+        key = key_of("gate", *(f"{gate.name} {gate.version}" for gate in gates))
+        if guarded(guard, key, gates[0].name, gates[0].plugin, gates[0].version):
+            return
+        while self._unchecked and self._allowance and has_time_left():
+            session = self._unchecked.pop()
+            # After a failover, the gate must not judge an address that the gateway has yet to report.
+            if session.binding is not None and session.has_address:
+                self._allowance -= 1
+                self._recheck(session)
+
+    def _recheck(self, session: Session) -> None:
+        try:
+            error = self._ask(LOGIN, caller_of_session(session), session.address, session.claims)
+        except RequestMustWait:
+            return
+        if isinstance(error, GateFailed | Blocked):
+            self._allowance //= 16  # failures are expensive, but one must not hold up the other sessions
+        elif error is not None:
+            assert session.binding is not None
+            fields = self._turned_away(error, retries=True).fields()
+            event = {name: fields[name] for name in ("code", "reason", "retry_after_ms") if name in fields}
+            self._sessions.send(session, {"msg": "session.refused", **event})
+            close(self._turn, *session.binding, CloseCode.OVERLOADED, "turned away")
+            self._sessions.disconnect(session)
+            self._presence.queue_loss(session)
+            self._turn.end_if_large()
