@@ -184,7 +184,7 @@ class Gate:
         elif error is not None:
             assert session.binding is not None
             fields = self._turned_away(error, retries=True).fields()
-            event = {name: fields[name] for name in ("code", "reason", "retry_after_ms") if name in fields}
+            event = {name: value for name, value in fields.items() if name not in ("status", "error", "gate")}
             self._sessions.send(session, {"msg": "session.refused", **event})
             close(self._turn, *session.binding, CloseCode.OVERLOADED, "turned away")
             self._sessions.disconnect(session)
