@@ -1200,7 +1200,7 @@ class Smoother {
 
 }  // namespace detail
 
-/// State sync: the client's copy of the shared state of a room, or of the user's own object.
+/// State sync: the client's copy of the shared state of a room, the user or the game.
 class Shared {
  public:
   /// The local time in seconds, for interpolation and the estimate of the server's clock.
@@ -1824,6 +1824,8 @@ class Client final : public Shared {
   std::string keep;
   std::function<std::string(const std::string& name)> load = detail::read_file;
   std::function<void(const std::string& name, const std::string& text)> save = detail::write_file;
+  /// The version of your game, which plugins read as `ctx.build`.
+  std::int64_t build = 0;
   /// When the session expires, log in again and rejoin its rooms.
   bool login_again = false;
   /// How long to retry a call while the server is unavailable, overloaded or rate limiting, in seconds.
@@ -1848,6 +1850,9 @@ class Client final : public Shared {
   OnMissed on_events_missed;
   /// The session expired, so the client logged in again and is rejoining its rooms.
   std::function<void()> on_logged_in_again;
+  /// The game's gate has turned the client away, with a `code` such as `maintenance` or `outdated`. If
+  /// `retries`, the client tries again by itself; otherwise it ends.
+  std::function<void(const std::string& code, const std::string& reason, bool retries)> on_turned_away;
   /// Reports a likely mistake in the program, such as an input that the server has rejected.
   std::function<void(const std::string& text)> on_warning = [](const std::string& text) {
     std::fprintf(stderr, "ConnServer: %s\n", text.c_str());
@@ -1953,6 +1958,10 @@ class Client final : public Shared {
     return entry;
   }
 
+  /// The shared fields of one of the game's states. They are empty before the login, and if there is no such
+  /// state. The reference is valid for as long as the client.
+  Shared& game_state(const std::string& name) { return game_states_.try_emplace(name, link_).first->second; }
+
   /// Logs out. `on_ended` follows.
   void close() {
     if (state_ == State::ready) {
@@ -1988,6 +1997,10 @@ class Client final : public Shared {
   using Ms = detail::Ms;
   using CallPtr = detail::CallPtr;
   using Calls = std::vector<CallPtr>;
+
+  struct GameState final : Shared {
+    explicit GameState(std::shared_ptr<detail::Link> link) : Shared(std::move(link)) {}
+  };
 
   static constexpr Ms LONGEST_FRAME_MS = 250;
   static constexpr Ms PATIENT_MS = 10000;
@@ -2074,7 +2087,7 @@ class Client final : public Shared {
     watch();
     hello_at_ = clock();
     send({{"msg", "hello"}, {"protocol", 1}, {"client", "connserver-cpp/1 any-keys"}, {"waiting_ms", 1000},
-          {"numbers", true}, {"unread_bytes", UNREAD_BYTES}, {"padding", true},
+          {"numbers", true}, {"unread_bytes", UNREAD_BYTES}, {"padding", true}, {"build", build},
           {"compact", compact && transport_->receives_binary()}});
     if (token_.empty()) return send_login();
     Value::List rooms;
@@ -2138,11 +2151,12 @@ class Client final : public Shared {
   }
 
   void end(const std::string& error = "session_closed", const std::string& reason = "the client was closed",
-           const std::string& code = "") {
+           const Reply& login = {}) {
     if (state_ == State::closed) return;
     set_state(State::closed);
     abandon_session(error, reason);
-    over_.code = code;
+    over_.code = login.code;
+    over_.result = login.result;
     if (opening_) link_->answer(*std::exchange(opening_, {}), over_);
     link_->deferred.push_back([this, error, reason] { detail::run(on_ended, error, reason); });
   }
@@ -2186,11 +2200,24 @@ class Client final : public Shared {
   void login_reply(const Value& reply) {
     const std::string &error = reply["error"].text(), &reason = reply["reason"].text();
     if (error.empty()) return session_ready(reply);
+    if (reply["gate"].truth()) return turn_away(reply);
     if (is_retryable(error)) return lost(reason, 0, reply["retry_after_ms"].integer());
-    if (token_.empty()) return end(error, reason, reply["code"].text());
+    if (token_.empty()) return end(error, reason, detail::reply_of(reply));
     if (!login_again) return end("session_expired", reason);
     expired(reason);
     send_login();
+  }
+
+  /// Handles a refusal by the game's gate. The server has added jitter to `retry_after_ms`.
+  void turn_away(const Value& message) {
+    if (state_ == State::leaving) return;
+    const Reply refusal = detail::reply_of(message);
+    const Ms wait_ms = message["retry_after_ms"].integer();
+    const bool retries = !opening_ && wait_ms > 0;
+    link_->deferred.push_back(
+        [this, refusal, retries] { detail::run(on_turned_away, refusal.code, refusal.reason, retries); });
+    if (retries) return lost(refusal.reason, 0, wait_ms);
+    end(opening_ && !refusal.error.empty() ? refusal.error : "session_kicked", refusal.reason, refusal);
   }
 
   void session_ready(const Value& reply) {
@@ -2552,6 +2579,10 @@ class Client final : public Shared {
       events_.skip(message["from"].integer(), message["to"].integer(), "gone");
     else if (msg == "session.shared")
       change(message);
+    else if (msg == "session.state" && message["n"].is_null())  // a plugin's own events are numbered
+      game_state(message["state"].text()).change(message);
+    else if (msg == "session.refused" && message["n"].is_null())
+      turn_away(message);
     else if (msg == "room.rejected")
       rejected(message["room"].text(), message["method"].text(), detail::reply_of(message));
     else if (msg.compare(0, 5, "room.") == 0 && message["room"].is_text())
@@ -2599,6 +2630,7 @@ class Client final : public Shared {
   State state_ = State::closed;
   detail::Events events_{on_event, on_events_missed, 0};
   std::map<std::string, RoomPtr> rooms_;
+  std::map<std::string, GameState> game_states_;
   std::deque<CallPtr> calls_;  // pending, in the order in which they were made
   std::int64_t next_id_ = 1;
 

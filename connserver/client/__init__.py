@@ -27,8 +27,10 @@ from connserver.client.events import (
     RoomLost,
     RoomMessage,
     SharedChange,
+    TurnedAway,
 )
 from connserver.client.room import Room
+from connserver.client.shares import SharedState
 from connserver.client.worlds.entity import Entity
 from connserver.client.worlds.sync import EntitySnapshot, SyncWorld
 from connserver.client.worlds.tiles import WorldMap
@@ -75,10 +77,12 @@ __all__ = [
     "SessionOver",
     "SessionReplaced",
     "SharedChange",
+    "SharedState",
     "State",
     "SyncClient",
     "SyncWorld",
     "TrackedEntity",
+    "TurnedAway",
     "Unreachable",
     "World",
     "WorldEvent",

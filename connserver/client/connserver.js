@@ -841,7 +841,7 @@ function notify(calls) {
   }
 }
 
-/** State sync: the client's copy of the shared state of a room, or of the user's own object. */
+/** State sync: the client's copy of the shared state of a room, the user or the game. */
 class Shares {
   #shared = empty(); #listeners = new Map(); #smoothers = new Map();
   timeline = new Timeline();
@@ -1958,11 +1958,14 @@ export class Client extends Shares {
     rtt: () => this.#clock.rtt,
   };
   #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
+  #gameStates = new Map();
   rooms = new Map();
   state = "new";
 
   constructor(gateways, options = {}) {
     super();
+    const build = options?.build ?? 0;
+    if (!Number.isSafeInteger(build) || build < 0) throw new TypeError("build: must be a whole number, such as 10203 for 1.2.3");
     this.#urls = [gateways].flat().map(url => /^wss?:/.test(url) ? url
       : `${globalThis.location?.protocol === "https:" ? "wss" : "ws"}://${url}/`);
     this.#options = {
@@ -2142,6 +2145,12 @@ export class Client extends Shares {
     this.rooms.delete(room.name);
   }
 
+  /** The shared fields of one of the game's states. They are empty until the server has sent them. */
+  gameState(name) {
+    if (!this.#gameStates.has(name)) this.#gameStates.set(name, new Shares());
+    return this.#gameStates.get(name);
+  }
+
   /** Events for this user only. */
   events() { return this.#stream; }
 
@@ -2174,7 +2183,8 @@ export class Client extends Shares {
       this.#setState("entering");
       this.#scheduleSilenceCheck();
       this.#helloAt = localTime();
-      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!this.#options.compact });
+      const { compact, build } = this.#options;
+      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!compact, build });
       await this.#sendLogin();
     });
     socket.onmessage = ifCurrent(({ data }) => this.#received(data));
@@ -2372,6 +2382,7 @@ export class Client extends Shares {
 
   #loginReply(reply) {
     if (reply.status === 0) return this.#sessionReady(reply);
+    if (reply.gate) return this.#turnAway(reply);
     const error = errorOf(reply);
     if (RETRYABLE.includes(error.error)) this.#lost(error.message, error.retry_after_ms);
     else if (!this.#token) this.#end(error);
@@ -2395,6 +2406,15 @@ export class Client extends Shares {
       ...calls.filter(call => call.reject && (joins(call) || !call.sends)));
       this.#sendLogin();
     }
+  }
+
+  /** Handles a refusal by the game's gate. The server has added jitter to `retry_after_ms`. */
+  #turnAway(refusal) {
+    if (this.state === "leaving") return;
+    const { code, reason, retry_after_ms: waitMs } = refusal, retries = !!this.oid && waitMs > 0;
+    queueMicrotask(() => this.#options.onturnedaway?.({ code, reason, retries }));
+    if (retries) this.#lost(reason, waitMs);
+    else this.#end(this.oid ? "kicked" : errorOf(refusal), reason);
   }
 
   #sessionReady(reply) {
@@ -2613,6 +2633,8 @@ export class Client extends Shares {
     const event = { kind: "DirectEvent", name: msg, number: n, fields };
     if (msg === "session.shared") this.change(fields);
     else if (n) this.#stream.number(n, event);
+    else if (msg === "session.state") this.gameState(fields.state).change(fields);
+    else if (msg === "session.refused") this.#turnAway(fields);
     else this.#stream.put(event);
   }
 }

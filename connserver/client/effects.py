@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, TypeAlias
 
+from connserver.client.events import TurnedAway
 from connserver.client.room import Room
 from connserver.protocol.model import Message, Value
 
@@ -88,4 +89,4 @@ class StateChanged:
     error: Exception | None = None
 
 
-ClientEffect: TypeAlias = Connect | Disconnect | Send | SendInput | Answered | StateChanged
+ClientEffect: TypeAlias = Connect | Disconnect | Send | SendInput | Answered | StateChanged | TurnedAway

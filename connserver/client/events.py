@@ -79,6 +79,27 @@ class LoggedInAgain:
 
 
 @dataclass(frozen=True, slots=True)
+class TurnedAway:
+    """The game's gate has turned the client away. It is passed to the client's `on_turned_away`.
+
+    `code` is a string chosen by the plugin, such as `maintenance` or `outdated`, and `reason` is for the
+    player. `retries` is true if the client tries again by itself, and false if it has ended.
+
+    Example:
+
+        def show(refusal: TurnedAway) -> None:
+            print(refusal.reason, "- please wait" if refusal.retries else "")
+
+        async with Client("127.0.0.1:9000", user="ann", build=7, on_turned_away=show) as me:
+            print(me.user)
+    """
+
+    code: str
+    reason: str
+    retries: bool
+
+
+@dataclass(frozen=True, slots=True)
 class RoomMessage:
     """An ordered message broadcast in a room.
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 from connserver import __version__
 from connserver.client.clock import Clock
 from connserver.client.effects import ClientEffect, Connect, Disconnect, Send, SendInput, State, StateChanged
-from connserver.client.events import LoggedInAgain
+from connserver.client.events import LoggedInAgain, TurnedAway
 from connserver.client.reading import error_of, integer, number, text
 from connserver.client.room import Room
 from connserver.client.session import RETRYABLE, Session
@@ -69,6 +69,7 @@ class Machine:
     * `renews`: whether calling `login` again can yield a fresh token.
     * `silence_s`: a fixed silence timeout, or None to adapt it to the client's activity.
     * `compact`: the indexes of the addresses at which to request compact state updates.
+    * `build`: the version of the application, or 0.
     """
 
     def __init__(
@@ -82,6 +83,7 @@ class Machine:
         renews: bool = True,
         silence_s: float | None = None,
         compact: Container[int] = (),
+        build: int = 0,
     ) -> None:
         self.state = State.NEW
         self.limits = Limits()
@@ -96,6 +98,7 @@ class Machine:
         self._login_again = login_again
         self._fixed_silence_s = silence_s
         self._compact = compact
+        self._build = build
         self._wake_bytes = 0
         """The size of a message that wakes this gateway at once; 0 if every message does."""
         self._input_at = -inf
@@ -215,6 +218,8 @@ class Machine:
             hello: Message = {"msg": "hello", "client": CLIENT, "padding": True}
             if self._address in self._compact:
                 hello["compact"] = True
+            if self._build:
+                hello["build"] = self._build
             self._send({**hello, "protocol": PROTOCOL_VERSION, "waiting_ms": CLIENT_KEEPALIVE_MS})
             self._send_login()
         return self._take_effects()
@@ -385,7 +390,9 @@ class Machine:
             self._on_session_ready(reply, now)
             return
         error = error_of(reply)
-        if error.error in RETRYABLE:
+        if reply.get("gate") is True:
+            self._on_turned_away(reply, now)
+        elif error.error in RETRYABLE:
             self._drop_connection(str(error), now, (error.retry_after_ms or 0) / 1000)
         elif not self._session.token:
             self._end(error)
@@ -394,6 +401,18 @@ class Machine:
             self._send_login()
         else:
             self._end(SessionExpired(error.reason))
+
+    def _on_turned_away(self, refusal: Message, now: float) -> None:
+        """Handle a refusal by the game's gate. The server has added jitter to `retry_after_ms`."""
+        if self.state is State.LEAVING:
+            return
+        reason, wait_s = text(refusal, "reason"), integer(refusal, "retry_after_ms") / 1000
+        retries = self._had_session and wait_s > 0
+        self._out.append(TurnedAway(text(refusal, "code"), reason, retries))
+        if retries:
+            self._drop_connection(reason, now, wait_s)
+        else:
+            self._end(SessionKicked(reason) if self._had_session else error_of(refusal))
 
     def _on_session_ready(self, reply: Message, now: float) -> None:
         self.state = State.READY
@@ -474,6 +493,8 @@ class Machine:
         if name == "goodbye":
             self._out.append(Disconnect(self._attempt))
             self._on_closed(integer(message, "code"), text(message, "reason"), now)
+        elif name == "session.refused" and "n" not in message:  # a plugin's own events are numbered
+            self._on_turned_away(message, now)
         elif name != "keepalive":
             self._session.received(name, message)
 

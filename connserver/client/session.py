@@ -11,6 +11,7 @@ Like the rest of the state machine, this module uses no sockets, clocks or tasks
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from math import inf
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from connserver.client.events import ClientEvent, DirectEvent, EventsLost, Loss
 from connserver.client.inputs import Inputs
 from connserver.client.reading import error_of, integer, result_of, text
 from connserver.client.room import Ask, Room, Submit
-from connserver.client.shares import Shares
+from connserver.client.shares import SharedState, Shares
 from connserver.client.streams import Stream
 from connserver.errors import NOT_NOW, ClientError, SessionClosed, SessionExpired, SessionOver
 from connserver.limits import (
@@ -73,6 +74,7 @@ class Session:
         """The names of the real-time rooms, which shorten the silence timeout."""
         self.events: Stream[ClientEvent] = Stream(events, EventsLost)
         """Events addressed to this user."""
+        self.game_states: defaultdict[str, SharedState[Any]] = defaultdict(SharedState)
         self.calls = Calls(in_flight)
         self.out: list[ClientEffect] = []
         self._end_error: Exception | None = None
@@ -343,6 +345,8 @@ class Session:
             self.events.skip(integer(message, "from"), integer(message, "to"), Loss.GONE)
         elif name == "session.shared":
             self._own._change(message)
+        elif name == "session.state" and "n" not in message:  # a plugin's own events are numbered
+            self.game_states[text(message, "state")]._change(message)
         else:
             number = integer(message, "n")
             fields = {key: value for key, value in message.items() if key not in ("msg", "n")}

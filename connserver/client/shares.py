@@ -1,4 +1,4 @@
-"""State sync: the client's copy of the shared state of a room, or of the user's own object."""
+"""State sync: the client's copy of the shared state of a room, the user or the game."""
 
 from __future__ import annotations
 
@@ -171,6 +171,16 @@ class Shares(Generic[S]):
         if key is None:
             return value
         return value.get(key) if isinstance(value, dict) else None
+
+
+class SharedState(Shares[S]):
+    """The client's copy of the shared fields of one of the game's states, from `Client.game_state`.
+
+    Example:
+
+        live = me.game_state("live")
+        live.on("news", lambda change: print(change.value))
+    """
 
 
 def _entries(state: Message) -> list[Entry]:

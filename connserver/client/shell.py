@@ -29,13 +29,13 @@ from connserver.client.effects import (
     State,
     StateChanged,
 )
-from connserver.client.events import ClientEvent
+from connserver.client.events import ClientEvent, TurnedAway
 from connserver.client.keeping import Kept
 from connserver.client.machine import Machine
 from connserver.client.reading import number, text
 from connserver.client.room import Room
 from connserver.client.session import Session
-from connserver.client.shares import S, Shares
+from connserver.client.shares import S, SharedState, Shares
 from connserver.client.streams import Stream
 from connserver.client.transports import Transport, WebSocketTransport, open_transport, reason_of
 from connserver.client.worlds.link import Link
@@ -92,6 +92,8 @@ class Client(Shares[S]):
       a reply is pending; otherwise it is 9 s after the last event, and grows the longer the client is idle.
     * `tls`: the TLS context for encrypted addresses.
     * `on_state`: called when the state becomes `READY`, `WAITING` (reconnecting; calls are queued) or `OVER`.
+    * `build`: the version of your client as a whole number, which plugins read as `ctx.build`.
+    * `on_turned_away`: called with a `TurnedAway` each time that the game's gate turns the client away.
 
     On a client, `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
@@ -111,6 +113,8 @@ class Client(Shares[S]):
         on_state: Callable[[State], None] | None = None,
         keep: str | os.PathLike[str] | None = None,
         compact: bool = True,
+        build: int = 0,
+        on_turned_away: Callable[[TurnedAway], object] | None = None,
     ) -> None:
         super().__init__()
         if not gateways:
@@ -123,6 +127,8 @@ class Client(Shares[S]):
             raise ValueError(f"encoding {encoding} needs WebSockets: use ws:// or wss:// addresses")
         if keep is not None and token is not None:
             raise ValueError("`keep` generates its own token: omit `token`")
+        if type(build) is not int or not 0 <= build <= LARGEST_INTEGER:
+            raise ValueError(f"build: must be a whole number, such as 10203 for 1.2.3, not {build!r}")
         self._user, self._token, self._tls = user, token, tls
         self._login_file = Kept(keep) if keep is not None else None
         self._session = Session(
@@ -138,10 +144,12 @@ class Client(Shares[S]):
             renews=token is None or callable(token),
             silence_s=silence_s,
             compact=websockets if compact and self._encoding is Encoding.JSON else (),
+            build=build,
         )
         link = Link(self._world_time, lambda: self._machine.clock.rtt, self._check_input, self._send_once)
         self._worlds = Worlds(self._session, link, self._add_task)
         self._on_state = on_state
+        self._on_turned_away = on_turned_away
         self._answers: dict[int, asyncio.Future[Answered]] = {}
         self._joins_called = self._joins_started = 0
         self._joining: Counter[str] = Counter()
@@ -409,6 +417,13 @@ class Client(Shares[S]):
             del self._session.rooms[room.name]
             room.stream.end(ClientError("not_found", f"{reason} within {CLIENT_ROOM_WAIT_S:g} s"))
 
+    def game_state(self, name: str) -> SharedState[Any]:
+        """Return the shared fields of one of the game's states.
+
+        They are empty before the login, and if there is no such state.
+        """
+        return self._session.game_states[name]
+
     def events(self) -> Stream[ClientEvent]:
         """Return an async iterator over the events addressed to this user.
 
@@ -447,6 +462,9 @@ class Client(Shares[S]):
                     self._disconnect()
                 case StateChanged():
                     self._state_changed(effect.state, effect.error)
+                case TurnedAway():
+                    if self._on_turned_away is not None:
+                        asyncio.get_running_loop().call_soon(self._on_turned_away, effect)
                 case _:
                     assert_never(effect)
         self._set_timer()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 import threading
 from collections.abc import Coroutine
@@ -58,6 +59,10 @@ class SyncClient:
     def world(self, name: str, *, chunks: bool = True) -> SyncWorld:
         """Join a world, like `Client.world`. It raises as `call` does."""
         return self._wait(self._world(name, chunks=chunks), f"world {name}: no answer")
+
+    def game_state(self, name: str) -> dict[str, Any]:
+        """Return a copy of the shared fields of one of the game's states. It raises as `call` does."""
+        return self._wait(self._game_state(name), f"state {name}: no answer")
 
     def close(self) -> None:
         """Log out and close the connection. The next call reconnects."""
@@ -116,6 +121,10 @@ class SyncClient:
         if name not in self._worlds or self._worlds[name]._world is not world:
             self._worlds[name] = SyncWorld(world, self._wait)
         return self._worlds[name]
+
+    async def _game_state(self, name: str) -> dict[str, Any]:
+        shared: dict[str, Any] = (await self._open_client()).game_state(name).shared
+        return copy.deepcopy(shared)
 
     async def _close_client(self) -> None:
         client, self._client = self._client, None

@@ -62,6 +62,7 @@ EVENTS = (
     "room.anew",
     "session.gap",
     "session.shared",
+    "session.state",
 )
 FIELDS = ("set", "gone", "splice", "changes", "seq", "t", "from", "to", "n")
 

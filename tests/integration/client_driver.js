@@ -24,11 +24,14 @@ async function all(stream) {
 }
 
 const changes = [];
-const place = (me, room) => room ? me.room(room) : me;
+const refusals = {};  // by client, those that no step has read yet
+const place = (me, room, state) => state ? me.gameState(state) : room ? me.room(room) : me;
 
 const steps = {
   async open({ as, user, gateways, options }) {
-    const me = await Client.open(gateways, { user, onstate: () => changed(), ...options });
+    refusals[as] = [];
+    const onturnedaway = refusal => { refusals[as].push(refusal); changed(); };
+    const me = await Client.open(gateways, { user, onstate: () => changed(), onturnedaway, ...options });
     clients.set(as, me);
     return { user: me.user };
   },
@@ -39,8 +42,8 @@ const steps = {
     return { room: found.name, key: found.key, shared: found.shared, rest: rest ? await all(found.events()) : [] };
   },
   act: (me, { room, method, fields }) => me.room(room).call(method, fields),
-  shared: (me, { room }) => place(me, room).shared,
-  watch(me, { room, field }) { place(me, room).on(field, change => { changes.push(change); }); },
+  shared: (me, { room, state }) => place(me, room, state).shared,
+  watch(me, { room, state, field }) { place(me, room, state).on(field, change => { changes.push(change); }); },
   changes: () => changes.splice(0),
   smooth(me, { room, field, at, angles }) {
     performance.now = () => at * 1000;
@@ -72,6 +75,10 @@ const steps = {
       if (done) break;
     }
     return plain(me.room(room).state);
+  },
+  async turned_away(_, { as }) {
+    while (!refusals[as].length) await new Promise(told => { changed = told; });
+    return refusals[as].shift();
   },
   async apart(me) { while (me.state === "ready") await new Promise(told => { changed = told; }); },
   who: (me, { room }) => me.room(room).who(),

@@ -20,7 +20,7 @@ from websockets.datastructures import Headers
 from websockets.http11 import Request, Response
 
 from connserver import client as connserver_client
-from connserver.client import Client, ClientError, RoomChange, SessionOver, State
+from connserver.client import Client, ClientError, RoomChange, SessionOver, State, TurnedAway
 
 Step = dict[str, Any]
 HERE = Path(__file__).parent
@@ -53,6 +53,7 @@ class InPython:
         self._told_changes: list[Any] = []
         self._clients: dict[str, Client] = {}
         self._changed = asyncio.Event()
+        self._refusals: dict[str, asyncio.Queue[TurnedAway]] = {}
 
     async def do(self, step: Step) -> Step:
         try:
@@ -68,6 +69,7 @@ class InPython:
 
     async def _open(self, step: Step) -> Step:
         options = step.get("options", {})
+        self._refusals[step["as"]] = asyncio.Queue()
         new_client = self._clients[step["as"]] = Client(
             *step["gateways"],
             user=step["user"],
@@ -77,6 +79,8 @@ class InPython:
             patience_s=options.get("patienceMs", 0) / 1000,
             silence_s=options["silenceMs"] / 1000 if "silenceMs" in options else None,
             compact=options.get("compact", True),
+            build=options.get("build", 0),
+            on_turned_away=self._refusals[step["as"]].put_nowait,
             on_state=lambda _: self._changed.set(),
         )
         await new_client.open()
@@ -101,6 +105,8 @@ class InPython:
 
     def _place(self, step: Step) -> Any:
         me = self._clients[step["as"]]
+        if "state" in step:
+            return me.game_state(step["state"])
         return me.room(step["room"]) if "room" in step else me
 
     async def _shared(self, step: Step) -> Any:
@@ -169,6 +175,9 @@ class InPython:
 
     async def _told(self, step: Step) -> Any:
         return [await anext(self._clients[step["as"]].events()) for _ in range(step["count"])]
+
+    async def _turned_away(self, step: Step) -> Any:
+        return await self._refusals[step["as"]].get()
 
     async def _state(self, step: Step) -> Any:
         room = self._clients[step["as"]].room(step["room"])

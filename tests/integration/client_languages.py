@@ -13,6 +13,7 @@ import subprocess
 from collections.abc import Sequence
 
 from tests.integration.client_drivers import InJavaScript, javascript
+from tests.integration.client_gate import check_gate
 from tests.integration.client_sign_in import check_sign_in
 from tests.integration.client_story import SCENARIOS, Story
 from tests.support.cluster import Cluster
@@ -61,6 +62,7 @@ async def play_with(cluster: Cluster, driver: InJavaScript, prefix: str) -> None
     """Run all scenarios with a driver that connects by itself, for example from a browser."""
     await asyncio.wait_for(asyncio.shield(driver.connected), START_S)
     await check_sign_in(driver)
+    await check_gate(driver)
     await all_scenarios(driver, RENEWAL)
     for number, scenario in enumerate(SCENARIOS):
         await Story(cluster, driver, f"{prefix}{number}-").run(scenario)

@@ -35,12 +35,12 @@ def earn(ctx: Context, me: Player) -> None:
 
 
 @contextmanager
-def sign_in_cluster(folder: Path, more_providers: str = "") -> Iterator[Cluster]:
+def sign_in_cluster(folder: Path, more_providers: str = "", more_code: str = "") -> Iterator[Cluster]:
     game = folder / "game"
     game.mkdir()
     manifest = 'name = "game"\nversion = "1.0"\nlanguage = "python"\nentry = "main.py"\n'
     (game / "plugin.toml").write_text(manifest)
-    (game / "main.py").write_text(GAME.format(more=more_providers))
+    (game / "main.py").write_text(GAME.format(more=more_providers) + more_code)
     with new_cluster(nodes=1, groups=1, plugins=[game], more='[auth]\nprovider = "plugin"\n') as cluster:
         cluster.up()
         yield cluster

@@ -14,6 +14,7 @@ import pytest
 
 from connserver.client import Client
 from tests.integration.client_drivers import HERE, Driver, InPython, javascript
+from tests.integration.client_gate import check_gate
 from tests.integration.client_sign_in import check_sign_in
 from tests.integration.client_story import GROUPS, SCENARIOS, Story
 from tests.support.browser import CHROMIUM, Browser
@@ -37,6 +38,7 @@ def cluster() -> Iterator[Cluster]:
 
 async def all_stories(cluster: Cluster, driver: Driver, prefix: str) -> None:
     await check_sign_in(driver)
+    await check_gate(driver)
     for number, scenario in enumerate(SCENARIOS):
         await Story(cluster, driver, f"{prefix}{number}-").run(scenario)
 

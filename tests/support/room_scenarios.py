@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import tempfile
+import time
 import tomllib
 from collections.abc import AsyncIterator
 from typing import Any
@@ -52,9 +53,18 @@ class Played:
         """The requests without an answer, as the client has told last."""
         self.early: list[Step] = []
         """Events that overtake the next reply to a login or a resume."""
+        self.refusals: list[Step] = []
+        """The errors with which the next logins and resumes fail."""
+        self.build = 0
+        """Of the last connection."""
+        self.closed_until = 0.0
+        """When the `retry_after_ms` of the last refusal ends."""
+        self.early_returns = 0
+        """The connections that did not wait for that."""
 
     async def handle(self, socket: ServerConnection) -> None:
         self.socket, self.number = socket, None
+        self.early_returns += time.monotonic() < self.closed_until
         with contextlib.suppress(ConnectionClosedError):
             async for text in socket:
                 await self._take(json.loads(text))
@@ -64,11 +74,15 @@ class Played:
             self.number = 0
         if message["msg"] == "login":
             self.login = message
+        if "protocol" in message:
+            self.build = message.get("build", 0)
         self.open = message.get("open", self.open)
         match message["msg"]:
             case "session.resume" as msg if self.has_expired:
                 self.has_expired = False
                 await self.say({"msg": msg, "status": 1, "error": "session_expired", "reason": "too late"})
+            case "login" | "session.resume" as msg if self.refusals:
+                await self.refuse({"msg": msg, "status": 1, **self.refusals.pop(0)})
             case "login" | "session.resume" | "logout" | "hello" as msg if "id" not in message:
                 while self.early and msg != "hello":
                     await self.say(self.early.pop(0))
@@ -90,6 +104,11 @@ class Played:
                 self.number += 1
                 message = {"#": self.number, **message}
             await self.socket.send(json.dumps(message))
+
+    async def refuse(self, message: Step) -> None:
+        # Engines count the delay from the start of their frame, so only half of it is required.
+        self.closed_until = time.monotonic() + message.get("retry_after_ms", 0) / 2000
+        await self.say(message)
 
     async def lose(self, *messages: Step) -> None:
         """Drop these messages. A client that counts messages detects the gap with the next one."""
@@ -142,6 +161,13 @@ async def carry_out(
         case "lose":
             await played.lose(*step["messages"])
             return {"ok": await played.resumed.get()}
+        case "refuse":
+            played.refusals += step.get("replies", [])
+            if "event" in step:
+                await played.refuse({"msg": "session.refused", **step["event"]})
+            return {"ok": {}}
+        case "entered":
+            return {"ok": {"build": played.build, "early_returns": played.early_returns}}
         case "oldest":
             return {"ok": played.open[:1]}
         case "wait":

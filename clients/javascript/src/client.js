@@ -72,11 +72,14 @@ export class Client extends Shares {
     rtt: () => this.#clock.rtt,
   };
   #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
+  #gameStates = new Map();
   rooms = new Map();
   state = "new";
 
   constructor(gateways, options = {}) {
     super();
+    const build = options?.build ?? 0;
+    if (!Number.isSafeInteger(build) || build < 0) throw new TypeError("build: must be a whole number, such as 10203 for 1.2.3");
     this.#urls = [gateways].flat().map(url => /^wss?:/.test(url) ? url
       : `${globalThis.location?.protocol === "https:" ? "wss" : "ws"}://${url}/`);
     this.#options = {
@@ -256,6 +259,12 @@ export class Client extends Shares {
     this.rooms.delete(room.name);
   }
 
+  /** The shared fields of one of the game's states. They are empty until the server has sent them. */
+  gameState(name) {
+    if (!this.#gameStates.has(name)) this.#gameStates.set(name, new Shares());
+    return this.#gameStates.get(name);
+  }
+
   /** Events for this user only. */
   events() { return this.#stream; }
 
@@ -288,7 +297,8 @@ export class Client extends Shares {
       this.#setState("entering");
       this.#scheduleSilenceCheck();
       this.#helloAt = localTime();
-      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!this.#options.compact });
+      const { compact, build } = this.#options;
+      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!compact, build });
       await this.#sendLogin();
     });
     socket.onmessage = ifCurrent(({ data }) => this.#received(data));
@@ -486,6 +496,7 @@ export class Client extends Shares {
 
   #loginReply(reply) {
     if (reply.status === 0) return this.#sessionReady(reply);
+    if (reply.gate) return this.#turnAway(reply);
     const error = errorOf(reply);
     if (RETRYABLE.includes(error.error)) this.#lost(error.message, error.retry_after_ms);
     else if (!this.#token) this.#end(error);
@@ -509,6 +520,15 @@ export class Client extends Shares {
       ...calls.filter(call => call.reject && (joins(call) || !call.sends)));
       this.#sendLogin();
     }
+  }
+
+  /** Handles a refusal by the game's gate. The server has added jitter to `retry_after_ms`. */
+  #turnAway(refusal) {
+    if (this.state === "leaving") return;
+    const { code, reason, retry_after_ms: waitMs } = refusal, retries = !!this.oid && waitMs > 0;
+    queueMicrotask(() => this.#options.onturnedaway?.({ code, reason, retries }));
+    if (retries) this.#lost(reason, waitMs);
+    else this.#end(this.oid ? "kicked" : errorOf(refusal), reason);
   }
 
   #sessionReady(reply) {
@@ -727,6 +747,8 @@ export class Client extends Shares {
     const event = { kind: "DirectEvent", name: msg, number: n, fields };
     if (msg === "session.shared") this.change(fields);
     else if (n) this.#stream.number(n, event);
+    else if (msg === "session.state") this.gameState(fields.state).change(fields);
+    else if (msg === "session.refused") this.#turnAway(fields);
     else this.#stream.put(event);
   }
 }

@@ -13,7 +13,7 @@ export function notify(calls) {
   }
 }
 
-/** State sync: the client's copy of the shared state of a room, or of the user's own object. */
+/** State sync: the client's copy of the shared state of a room, the user or the game. */
 export class Shares {
   #shared = empty(); #listeners = new Map(); #smoothers = new Map();
   timeline = new Timeline();

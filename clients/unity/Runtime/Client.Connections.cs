@@ -125,7 +125,7 @@ namespace ConnServer
             {
                 ["msg"] = "hello", ["protocol"] = 1.0, ["client"] = Name, ["waiting_ms"] = 1000.0,
                 ["numbers"] = true, ["unread_bytes"] = (double)Connection.UnreadBytes, ["padding"] = true,
-                ["compact"] = Compact
+                ["compact"] = Compact, ["build"] = (double)Build
             });
             SendLogin();
         }

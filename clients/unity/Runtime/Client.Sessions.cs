@@ -90,6 +90,10 @@ namespace ConnServer
             {
                 SessionReady(reply);
             }
+            else if (reply.GetFlag("gate"))
+            {
+                TurnAway(reply);
+            }
             else if (Session.IsRetryable(error))
             {
                 Lose(reason, 0, reply.GetInteger("retry_after_ms"));
@@ -107,6 +111,21 @@ namespace ConnServer
                 session.Expired(reason);
                 SendLogin();
             }
+        }
+
+        /// <summary>Handles a refusal by the game's gate. The server has added jitter to the delay.</summary>
+        void TurnAway(Map refusal)
+        {
+            string reason = refusal.GetText("reason");
+            long waitMs = refusal.GetInteger("retry_after_ms");
+            var report = new TurnedAway(refusal.GetText("code"), reason, hasHadSession && waitMs > 0);
+            Deferred.Enqueue(() => TurnedAway?.Invoke(report));
+            if (report.Retries)
+                Lose(reason, 0, waitMs);
+            else if (hasHadSession)
+                End(new SessionOver("kicked", reason));
+            else
+                End(CallError.Of(refusal));
         }
 
         void SessionReady(Map reply)
@@ -233,6 +252,10 @@ namespace ConnServer
             Action tell = () => EventReceived?.Invoke(received);
             if (number > 0)
                 session.Events.Add(number, tell);
+            else if (name == "session.state")
+                GameState(message.GetText("state")).Change(message);
+            else if (name == "session.refused")
+                TurnAway(message);
             else
                 session.Events.Add(tell);
         }

@@ -40,12 +40,16 @@ namespace ConnServer
         public event Action<EventsLost> EventsMissed;
         /// <summary>The session expired, so the client logged in again and is rejoining its rooms.</summary>
         public event Action LoggedInAgain;
+        /// <summary>The game's gate has turned the client away, for example during maintenance.</summary>
+        public event Action<TurnedAway> TurnedAway;
 
         /// <summary>
         /// A <c>PlayerPrefs</c> key under which to store a persistent guest account. The device then logs in as the
         /// same player every time, without a name or token. Set it before opening the client.
         /// </summary>
         public string Keep { get; set; }
+        /// <summary>The version of your game, which plugins read as <c>ctx.build</c>.</summary>
+        public long Build { get; set; }
         /// <summary>When the session expires, log in again and rejoin its rooms.</summary>
         public bool LoginAgain { get; set; }
         /// <summary>
@@ -62,6 +66,7 @@ namespace ConnServer
 
         readonly string[] gateways;
         readonly Session session;
+        readonly Dictionary<string, Shares> gameStates = new Dictionary<string, Shares>();
         long ticks = Ticks();
         /// <summary>In milliseconds, excluding time spent paused.</summary>
         long now;
@@ -166,6 +171,16 @@ namespace ConnServer
             if (!room.IsMember && room.CheckAt == Calls.Never)
                 room.CheckAt = now + AbsentMs;
             return room;
+        }
+
+        /// <summary>
+        /// The shared fields of one of the game's states. They are empty before the login, and if there is no such state.
+        /// </summary>
+        public Shares GameState(string name)
+        {
+            if (!gameStates.TryGetValue(name, out var state))
+                state = gameStates[name] = new Shares(Deferred);
+            return state;
         }
 
         /// <summary>

@@ -34,6 +34,23 @@ namespace ConnServer
         }
     }
 
+    /// <summary>Why the game's gate has turned the client away.</summary>
+    public sealed class TurnedAway
+    {
+        /// <summary>A code chosen by the plugin, such as <c>maintenance</c> or <c>outdated</c>.</summary>
+        public readonly string Code;
+        public readonly string Reason;
+        /// <summary>True if the client tries again by itself, and false if it has ended.</summary>
+        public readonly bool Retries;
+
+        internal TurnedAway(string code, string reason, bool retries)
+        {
+            Code = code;
+            Reason = reason;
+            Retries = retries;
+        }
+    }
+
     /// <summary>A range of numbered events or messages that was lost.</summary>
     public sealed class EventsLost
     {

@@ -4,8 +4,8 @@ using System.Diagnostics;
 
 namespace ConnServer
 {
-    /// <summary>State sync: the client's copy of the shared state of a room, or of the user's own object.</summary>
-    public abstract class Shares
+    /// <summary>State sync: the client's copy of the shared state of a room, the user or the game.</summary>
+    public class Shares
     {
         /// <summary>The local time in seconds. Tests replace it.</summary>
         internal static Func<double> Clock = () => Stopwatch.GetTimestamp() / (double)Stopwatch.Frequency;

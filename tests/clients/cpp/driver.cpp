@@ -49,6 +49,7 @@ struct Heard {
 struct Player {
   Client client;
   Heard heard;
+  std::list<Value> refusals;
   std::map<RoomPtr, Heard> rooms;
 
   Heard& listen(const RoomPtr& room) {
@@ -91,6 +92,10 @@ void open(const Value& step, const Answer& answer) {
   client.keep = step["options"]["keep"].text();
   client.on_event = [&heard](const std::string& name, const Value& fields, std::int64_t number) {
     heard.events.push_back({{"kind", "DirectEvent"}, {"name", name}, {"number", number}, {"fields", fields}});
+  };
+  client.build = step["options"]["build"].integer();
+  client.on_turned_away = [&made](const std::string& code, const std::string& reason, bool retries) {
+    made.refusals.push_back({{"code", code}, {"reason", reason}, {"retries", retries}});
   };
   client.on_events_missed = heard.missed("EventsLost");
   client.on_logged_in_again = [&heard] { heard.events.push_back({{"kind", "LoggedInAgain"}}); };
@@ -173,13 +178,16 @@ void carry_out(const Value& step, const Answer& answer) {
 
   const RoomPtr room = step["room"].is_null() ? nullptr : client.room(step["room"].text());
   Heard& heard = room ? player.listen(room) : player.heard;
+  connserver::Shared* place = &client;
+  if (room) place = room.get();
+  if (step["state"].is_text()) place = &client.game_state(step["state"].text());
   if (what == "call" || what == "act") {
     if (room)
       room->call(method, step["fields"], all);
     else
       client.call(method, step["fields"], all);
   } else if (what == "shared") {
-    answer(ok(room ? room->shared() : client.shared()));
+    answer(ok(place->shared()));
   } else if (what == "input") {
     answer(ok(room->input(method, step["fields"])));
   } else if (what == "now") {
@@ -187,7 +195,7 @@ void carry_out(const Value& step, const Answer& answer) {
   } else if (what == "netcode") {
     answer(ok({{"ack", room->ack()}, {"tick_hz", room->tick_hz()}, {"send_hz", room->send_hz()}}));
   } else if (what == "watch") {
-    room->on(field, [](const connserver::SharedChange& one) {
+    place->on(field, [](const connserver::SharedChange& one) {
       changes.push_back({{"field", one.field},
                          {"key", one.key},
                          {"value", one.value},
@@ -235,6 +243,13 @@ void carry_out(const Value& step, const Answer& answer) {
         if (!by.map().empty()) values.as_map()[key] = by;
       if (values == wanted) answer(ok(values));
       return values == wanted;
+    });
+  } else if (what == "turned_away") {
+    waits.push_back([&player, answer] {
+      if (player.refusals.empty()) return false;
+      answer(ok(player.refusals.front()));
+      player.refusals.pop_front();
+      return true;
     });
   } else if (what == "apart") {
     waits.push_back([&client, answer] {

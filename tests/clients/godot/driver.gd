@@ -5,6 +5,7 @@ var _control := WebSocketPeer.new()
 var _clients := {}
 var _heard := {}  # client or room → its events that were not read yet
 var _over := {}  # client → why its session has ended
+var _refusals := {}  # client → those that were not read yet
 var _changes := []
 var _real_clock := ConnServerShared.clock
 
@@ -50,6 +51,7 @@ func _open(step: Dictionary) -> Dictionary:
 	me.gateways = step.gateways
 	me.login_again = options.get("loginAgain", false)
 	me.patience_s = options.get("patienceMs", 0) / 1000.0
+	me.build = options.get("build", 0)
 	me.compact = options.get("compact", true)
 	me.keep = "user://" + options.keep.get_file() if "keep" in options else ""
 	if options.get("trusts"):
@@ -68,6 +70,11 @@ func _open(step: Dictionary) -> Dictionary:
 	me.events_missed.connect(
 		func(first: int, last: int, cause: String) -> void:
 			_heard[me].append({kind = "EventsLost", first = first, last = last, cause = cause})
+	)
+	_refusals[me] = []
+	me.turned_away.connect(
+		func(code: String, reason: String, retries: bool) -> void:
+			_refusals[me].append({code = code, reason = reason, retries = retries})
 	)
 	me.logged_in_again.connect(func() -> void: _heard[me].append({kind = "LoggedInAgain"}))
 	me.ended.connect(func(error: String, _reason: String) -> void: _over[me] = error)
@@ -234,6 +241,7 @@ func _many(count: int, field: String, ask: Callable) -> Dictionary:
 func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 	var fields: Dictionary = step.get("fields", {})
 	var room := _listen(me.room(step.room)) if "room" in step and step["do"] != "join" else null
+	var place: ConnServerShared = me.game_state(step.state) if "state" in step else room
 	var reply: ConnServerReply
 	match step["do"]:
 		"sign_in":
@@ -256,7 +264,7 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 			var rest: Array = await _rest(room) if "rest" in step else []
 			return {ok = {room = room.name, key = room.key, shared = room.shared, rest = rest}}
 		"shared":
-			return {ok = room.shared if room else me.shared}
+			return {ok = place.shared if place else me.shared}
 		"input":
 			return {ok = room.input(step.method, fields)}
 		"now":
@@ -264,11 +272,11 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 		"netcode":
 			return {ok = {ack = room.ack, tick_hz = room.tick_hz, send_hz = room.send_hz}}
 		"watch":
-			room.on(
+			place.on(
 				step.field,
 				func(key: Variant, value: Variant, old: Variant) -> void:
 					_changes.append(
-						{field = step.field, key = key, value = value, old = old, time = room.time}
+						{field = step.field, key = key, value = value, old = old, time = place.time}
 					)
 			)
 			return {ok = null}
@@ -306,6 +314,10 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 			return await _take(me, room, step.count)
 		"told":
 			return await _take(me, me, step.count)
+		"turned_away":
+			while not _refusals[me]:
+				await get_tree().process_frame
+			return {ok = _refusals[me].pop_front()}
 		"rest":
 			var events := await _rest(room)
 			if not "method" in step:

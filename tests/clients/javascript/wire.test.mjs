@@ -156,3 +156,7 @@ test("the pause before a reconnect doubles once all addresses have failed", asyn
   context.mock.timers.tick(60_000);
   await opened;
 });
+
+test("a build that the server would take for 0 is an error", () => {
+  for (const build of ["1.2.3", "7", 1.5, -1, 2 ** 53]) assert.throws(() => new Client("gateway:1", { build }), /10203 for 1.2.3/);
+});

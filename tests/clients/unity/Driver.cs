@@ -13,6 +13,7 @@ static class Driver
     static readonly Dictionary<Shares, List<object>> Heard = new Dictionary<Shares, List<object>>();
     /// <summary>Why a client's session or a membership has ended.</summary>
     static readonly Dictionary<Shares, Exception> Over = new Dictionary<Shares, Exception>();
+    static readonly Dictionary<Client, Queue<TurnedAway>> Refusals = new Dictionary<Client, Queue<TurnedAway>>();
     static List<object> changes = new List<object>();
     static bool isUpdating;
     static NetSocket control;
@@ -78,7 +79,8 @@ static class Driver
         var me = new Client(step.GetList("gateways").Cast<string>().ToArray())
         {
             LoginAgain = options.GetFlag("loginAgain"), PatienceS = options.GetNumber("patienceMs") / 1000,
-            Keep = options.Get("keep") as string, Compact = options.Get("compact") as bool? ?? true
+            Keep = options.Get("keep") as string, Compact = options.Get("compact") as bool? ?? true,
+            Build = options.GetInteger("build")
         };
         Clients[step.GetText("as")] = me;
         var heard = Heard[me] = new List<object>();
@@ -89,6 +91,8 @@ static class Driver
         });
         me.EventsMissed += lost => Add(heard, Lost("EventsLost", lost));
         me.LoggedInAgain += () => Add(heard, new Map { ["kind"] = "LoggedInAgain" });
+        Refusals[me] = new Queue<TurnedAway>();
+        me.TurnedAway += Refusals[me].Enqueue;
         me.Ended += error => Over[me] = error;
         await me.Open(step.GetText("user"));
         Check();
@@ -212,7 +216,7 @@ static class Driver
         if (what == "join")
             return await Join(me, step, fields);
         var room = step.ContainsKey("room") ? Listen(me.Room(step.GetText("room"))) : null;
-        var place = (Shares)room ?? me;
+        var place = step.ContainsKey("state") ? me.GameState(step.GetText("state")) : (Shares)room ?? me;
         int count = (int)step.GetInteger("count");
         switch (what)
         {
@@ -233,6 +237,10 @@ static class Driver
             case "leave": await room.Leave(); return null;
             case "read": return await Take(me, room, count);
             case "told": return await Take(me, me, count);
+            case "turned_away":
+                await Frames.Until(() => Refusals[me].Count > 0);
+                var refusal = Refusals[me].Dequeue();
+                return new Map { ["code"] = refusal.Code, ["reason"] = refusal.Reason, ["retries"] = refusal.Retries };
             case "rest":
                 var events = await Rest(room);
                 return method == "" ? (object)events : await room.Call(method);

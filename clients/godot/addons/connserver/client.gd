@@ -25,6 +25,9 @@ signal event_received(event: String, fields: Dictionary, number: int)
 signal events_missed(first: int, last: int, cause: String)
 ## The session expired, so the client logged in again and is rejoining its rooms.
 signal logged_in_again
+## The game's gate has turned the client away, with a [param code] such as [code]maintenance[/code]
+## or [code]outdated[/code]. If [param retries], the client tries again by itself; otherwise it ends.
+signal turned_away(code: String, reason: String, retries: bool)
 ## See [signal ConnServerShared.changed]: what a plugin shares of the user's own object.
 signal changed(field: String, key: Variant, value: Variant, old: Variant)
 
@@ -50,6 +53,8 @@ const ENVELOPE_BYTES := 64  # the overhead of a call or input
 ## A file, such as [code]user://player[/code], in which to store a persistent guest account. The
 ## device then logs in as the same player every time, without a name or token.
 @export var keep := ""
+## The version of your game, which plugins read as [code]ctx.build[/code].
+@export var build := 0
 ## When the session expires, log in again and rejoin its rooms.
 @export var login_again := false
 ## How long to retry a call while the server is unavailable, overloaded or rate limiting, in
@@ -82,6 +87,7 @@ var tls: TLSOptions
 
 var _session := Session.new(self)
 var _link := Link.new(self, _session)
+var _game_states: Dictionary[String, ConnServerShared] = {}
 
 
 func _init() -> void:
@@ -167,6 +173,14 @@ func room(room_name: String) -> ConnServerRoom:
 	if not room_name in _session.rooms:
 		_warn_if_absent(_session.room(room_name))
 	return _session.room(room_name)
+
+
+## The shared fields of one of the game's states. They are empty before the login, and if there is
+## no such state.
+func game_state(state_name: String) -> ConnServerShared:
+	if not state_name in _game_states:
+		_game_states[state_name] = ConnServerShared.new(_session.deferred)
+	return _game_states[state_name]
 
 
 ## See [method ConnServerShared.smooth].

@@ -192,7 +192,7 @@ func _enter() -> void:
 	_heard()
 	_requests.clear()
 	_hello_at = ConnServerShared.clock.call()
-	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000}
+	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000, build = _client.build}
 	_connection.begin(hello.merged({numbers = true, padding = true, compact = _client.compact}))
 	_send_login()
 
@@ -276,16 +276,40 @@ func _send_login() -> void:
 func _login_reply(reply: Dictionary) -> void:
 	if not reply.status:
 		_session_ready(reply)
+	elif reply.get("gate"):
+		_turn_away(reply)
 	elif reply.error in Session.RETRYABLE:
 		_lost(reply.reason, 0, int(reply.get("retry_after_ms", 0)))
 	elif not _session.token:
-		_end(reply.error, reply.reason)
-		_session.over.code = reply.get("code", "")
+		_fail_login(reply)
 	elif not _client.login_again:
 		_end("session_expired", reply.reason)
 	else:
 		_session.expired(reply.reason)
 		_send_login()
+
+
+func _fail_login(reply: Dictionary) -> void:
+	var failure := ConnServerReply.new(reply)
+	_end(failure.error, failure.reason)
+	_session.over.code = failure.code
+	_session.over.result = failure.result
+
+
+## Handles a refusal by the game's gate. The server has added jitter to `retry_after_ms`.
+func _turn_away(refusal: Dictionary) -> void:
+	if state == State.LEAVING:
+		return
+	var reason: String = refusal.get("reason", "")
+	var wait_ms := int(refusal.get("retry_after_ms", 0))
+	var retries := _has_had_session and wait_ms > 0
+	_session.deferred.append(_client.turned_away.emit.bind(refusal.get("code", ""), reason, retries))
+	if retries:
+		_lost(reason, 0, wait_ms)
+	elif _has_had_session:
+		_end("session_kicked", reason)
+	else:
+		_fail_login(refusal)
 
 
 func _session_ready(reply: Dictionary) -> void:
@@ -332,6 +356,10 @@ func _received(message: Dictionary) -> void:
 		_session.events.skip(int(message.from), int(message.to), "gone")
 	elif msg == "session.shared":
 		_session.own._change(message)
+	elif msg == "session.state" and not "n" in message:  # a plugin's own events are numbered
+		_client.game_state(message.get("state", ""))._change(message)
+	elif msg == "session.refused" and not "n" in message:
+		_turn_away(message)
 	elif msg.begins_with("room.") and "room" in message:
 		_session.room_event(message)
 	elif msg != "keepalive":

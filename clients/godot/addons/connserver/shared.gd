@@ -1,6 +1,6 @@
 class_name ConnServerShared
 extends RefCounted
-## State sync: the client's copy of the shared state of a room, or of the user's own object.
+## State sync: the client's copy of the shared state of a room, the user or the game.
 
 ## An entry has changed. [param key] is the entry's key if the field is a map, else null; [param
 ## value] or [param old] is null if there is none.

@@ -121,3 +121,9 @@ def test_a_failing_listener_is_reported_and_does_not_stop_the_others(run: Run) -
         assert "note" in reported[0]["message"]
 
     run(story)
+
+
+@pytest.mark.parametrize("build", ["1.2.3", 1.5, -1, True, 2**53])
+def test_a_build_that_the_server_would_take_for_0_is_an_error(build: Any) -> None:
+    with pytest.raises(ValueError, match="build: must be a whole number"):
+        Client("gateway:9000", build=build)
