@@ -22,6 +22,7 @@ COMMON: Final = {
     "plugin.toml": "plugin/plugin.toml",
     "pytest.ini": "pytest.ini",
     "gitignore": ".gitignore",
+    "session.js": "web/session.js",
 }
 """The templates that all games share, with their paths in the new folder."""
 
