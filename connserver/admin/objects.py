@@ -23,7 +23,7 @@ from connserver.cluster.admin_api.objects import (
     StoredObject,
 )
 from connserver.cluster.admin_api.status import GetWorkerUsage
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
 from connserver.protocol.names import RESET_PASSWORD
 
@@ -52,12 +52,25 @@ def parse_object(text: str) -> tuple[int, str]:
 
 
 def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
-    """Like `parse_object`, but also for a renamed kind, whose objects keep their ids."""
+    """Like `parse_object`, but also for a renamed kind and that of users, whose ids have another prefix."""
     oid, name = parse_object(text)
     if not name or (kind := text.partition(":")[0]) == "user":
         return oid, name
     details = admin.call(ListKinds(group=admin.groups.of(oid))).details
-    return named_id(details.renamed.get(kind, kind) if details else kind, name), name
+    if details is not None:
+        stored = details.renamed.get(kind, kind)
+        oid = named_id("user" if stored == details.user else stored, name)
+    return oid, name
+
+
+def as_id(admin: Admin, text: str) -> str:
+    """Return the id for KIND:NAME, and any other text as it is, for the cluster to judge."""
+    return format_oid(resolve_object(admin, text)[0]) if is_named(text) else text
+
+
+def is_named(text: str) -> bool:
+    """Whether a text has the form KIND:NAME."""
+    return text[:1].isalpha() and all(text.partition(":"))
 
 
 @operation("kind.list", VIEWER, Effect.READS)
@@ -73,7 +86,22 @@ def count_kinds(admin: Admin) -> KindCounts:
 @operation("object.get", VIEWER, Effect.READS)
 def get_object(admin: Admin, oid: Name) -> StoredObject:
     """Read an object, given by id or as KIND:NAME. Raises NotFound."""
-    return read_object(admin, resolve_object(admin, oid)[0])
+    number, name = resolve_object(admin, oid)
+    try:
+        return read_object(admin, number)
+    except NotFound:
+        if name:
+            raise NotFound(
+                f"there is no object {oid}; `cs-cluster object list` shows those of a kind"
+            ) from None
+        raise
+
+
+def stored_kind(admin: Admin, oid: str) -> str:
+    """Return the kind of an object. A user may have been stored before users got their current kind."""
+    stored = get_object(admin, oid)
+    details = admin.call(ListKinds(group=admin.groups.of(parse_oid(stored.oid)))).details
+    return details.user if details and stored.kind == "user" else stored.kind
 
 
 @operation("object.list", VIEWER, Effect.READS)
@@ -105,15 +133,18 @@ def put_object(
     admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
 ) -> ObjectWritten:
     """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`."""
+    if is_named(oid):
+        oid = get_object(admin, oid).oid  # it must exist, because a new object would lack its name
+    near = as_id(admin, near or "")
     target, operator = "" if oid == "new" else _follow(admin, oid), admin.operator.name
-    written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near or "", operator=operator))
+    written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near, operator=operator))
     return ObjectWritten(format_oid(parse_oid(oid))) if target else written
 
 
 @operation("object.delete", OPERATOR, Effect.DISRUPTS)
 def delete_object(admin: Admin, oid: Name) -> Empty:
     """Delete an object. Raises NotFound."""
-    return admin.call(DeleteObject(oid=_follow(admin, oid), operator=admin.operator.name))
+    return admin.call(DeleteObject(oid=_follow(admin, as_id(admin, oid)), operator=admin.operator.name))
 
 
 @operation("object.call", OPERATOR, Effect.DISRUPTS)

@@ -13,9 +13,11 @@ from connserver.admin.objects import (
     call_object,
     delete_object,
     get_object,
+    is_named,
     list_objects,
     parse_object,
     put_object,
+    stored_kind,
 )
 from connserver.cli import output
 from connserver.cli.find import admin
@@ -48,7 +50,8 @@ def object_command() -> None:
 def get_command(context: click.Context, oid: str, as_json: bool) -> None:
     """Show an object.
 
-    OID is the object id: 16 hex digits, or partition:local. The id of an entity finds it in any zone.
+    OID is an object id (16 hex digits, or partition:local), or KIND:NAME for a named object, as in all
+    `object` commands. The id of an entity finds it in any zone.
 
     \b
     Example:
@@ -110,12 +113,12 @@ def list_command(
 @object_command.command("put")
 @click.argument("oid")
 @click.argument("fields", metavar="JSON")
-@click.option("--kind", required=True, help="The kind of the object.")
+@click.option("--kind", help="The kind of the object. It is required to create one.")
 @click.option("--near", metavar="OID", help="Create the new object in the same partition as this object.")
 @json_option
 @click.pass_context
 def put_command(
-    context: click.Context, oid: str, fields: str, kind: str, near: str | None, as_json: bool
+    context: click.Context, oid: str, fields: str, kind: str | None, near: str | None, as_json: bool
 ) -> None:
     """Set the fields of an object, or create an object.
 
@@ -123,12 +126,14 @@ def put_command(
 
     \b
     Examples:
-      cs-cluster object put 00fe800000000001 --kind player '{"gold": 5}'
+      cs-cluster object put user:ann '{"gold": 5}'
       cs-cluster object put new --kind thing '{"zone": "z0", "name": "lamp"}'
     """
     values = _parse_fields(fields)
+    if oid == "new" and not kind:
+        raise click.UsageError("a new object needs --kind")
     with admin(context) as cluster:
-        written = put_object(cluster, oid, kind, values, near)
+        written = put_object(cluster, oid, kind or stored_kind(cluster, oid), values, near)
     print_json(written, pretty=not as_json)
 
 
@@ -137,7 +142,7 @@ def put_command(
 @json_option
 @click.pass_context
 def delete_command(context: click.Context, oid: str, as_json: bool) -> None:
-    """Delete the object with id OID.
+    """Delete the object OID, given by id or as KIND:NAME.
 
     The command does not ask; at a terminal, it prints what it has deleted. `undo` can bring the object back
     only if `history_days` is set. Deleting a room's object also closes the room. To erase a user, use
@@ -215,7 +220,7 @@ def history_command(context: click.Context, oid: str, at: str | None, limit: int
       cs-cluster object history 00fe800000000001 --at 2h
     """
     try:
-        parse_oid(oid)
+        parse_object(oid)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="OID") from None
     with admin(context) as cluster:
@@ -225,7 +230,7 @@ def history_command(context: click.Context, oid: str, at: str | None, limit: int
 
 def _read(cluster: Admin, oid: str) -> StoredObject:
     """Read an object. The cluster rejects a malformed id."""
-    return get_object(cluster, oid) if is_oid(oid) else cluster.call(GetObject(oid=oid))
+    return get_object(cluster, oid) if is_oid(oid) or is_named(oid) else cluster.call(GetObject(oid=oid))
 
 
 def _parse_fields(text: str) -> GameFields:

@@ -341,7 +341,7 @@ def routes_command(context: click.Context, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def route_command(context: click.Context, target: str, as_json: bool) -> None:
-    """Show which node serves TARGET: an object id, a partition, room:NAME or user:NAME.
+    """Show which node serves TARGET: an object id, a partition, room:NAME, user:NAME or KIND:NAME.
 
     \b
     Examples:
@@ -349,7 +349,11 @@ def route_command(context: click.Context, target: str, as_json: bool) -> None:
       cs-cluster route room:lobby
       cs-cluster route 4242
     """
+    from connserver.admin.objects import as_id  # not needed by `status`, which should start quickly
+
     with admin(context) as cluster:
+        if not target.startswith(("room:", "user:")):  # these need no worker, which may be down
+            target = as_id(cluster, target)
         route = cluster.call(FindRoute(target=target))
     if as_json:
         print_json(route)

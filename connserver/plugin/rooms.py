@@ -222,7 +222,7 @@ class RoomObject(Object):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomMethod:
-    """A method of a room object that its members call: `@method`."""
+    """A method of a room or another kind that clients call: `@method`."""
 
     name: str
     roles: frozenset[str]
@@ -230,6 +230,8 @@ class RoomMethod:
     fast: bool
     guard: str = ""
     step_hz: float = 0.0
+    target: str | Callable[..., Any] = ""
+    create: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,12 +249,19 @@ def method(
     fast: bool = False,
     guard: str = "",
     step_hz: float = 0.0,
+    target: str | Callable[..., Any] = "",
+    create: bool = False,
 ) -> Callable[[F], F]:
-    """Declare a `RoomObject` method that members can call: `def steer(self, ctx, member, dx: int, dy: int)`.
+    """Declare a method of a room, an avatar or any other kind that clients can call.
 
-    The client's message names the room in its `room` field.
+    In a room it is `def steer(self, ctx, member, dx: int)`, and the client names the room in the field `room`.
+    In [other kinds](objects.md) it is `def bid(self, ctx, caller: Player, gold: int)`, and the client names
+    the object in a field that is called like the kind. The optional `caller` borrows the player who calls.
 
     * `roles`, `rate_hz`, `guard`: as in `@plugin.method`.
+    * `target`: another name for the object's field, or a function that returns the object's name or `Ref`,
+      such as `lambda ctx, me: me.clan`. It runs on the caller, and can take arguments of the call.
+    * `create`: a named object is created if it is missing. Rooms and avatars have neither this nor `target`.
     * `fast`: for high-frequency player input, such as steering, which clients send with `room.input`. Inputs
       wait up to 60 ms for the next `@every` tick, and run in one transaction with it. They get no reply, and
       can be lost in a crash or under overload. The reply to a call of a fast method only confirms receipt.
@@ -279,6 +288,8 @@ def method(
         source.refuse(
             f"method {name}: `step_hz` needs fast=True, and must be above 0 and at most {MAX_STEP_HZ}"
         )
+    if isinstance(target, type) or not (isinstance(target, str) or callable(target)):
+        source.refuse(f"method {name}: `target` must be the name of an argument, or a function (ctx, me, …)")
     declared = RoomMethod(
         name=name,
         roles=frozenset(as_names(roles)),
@@ -286,6 +297,8 @@ def method(
         fast=fast,
         guard=guard,
         step_hz=float(step_hz),
+        target=target,
+        create=create,
     )
 
     def declare(function: F) -> F:

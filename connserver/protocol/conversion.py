@@ -22,6 +22,7 @@ import re
 import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -46,11 +47,15 @@ from connserver.protocol.annotations import (
     Unknown,
     read_annotation,
 )
-from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.ids import is_oid, named_id, parse_oid
 from connserver.protocol.model import Siblings, Value, shown
 from connserver.protocol.plain_values import plain_key, plain_set, scalar_of
 
 Converter: TypeAlias = Callable[[Value], Value]
+Resolver: TypeAlias = Callable[[str, tuple[Any, ...]], int]
+"""Returns the ID for `KIND:NAME`, given the type arguments of a `Ref`. Raises ValueError."""
+
+_resolver: ContextVar[Resolver | None] = ContextVar("resolver", default=None)
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}\Z")
 _FLOAT = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?\Z")
@@ -69,6 +74,15 @@ def convert(value: Value, annotation: Any) -> Value:
 def converter(annotation: Any) -> Converter:
     """Compile an annotation into a function that behaves like `convert`."""
     return _compile(read_annotation(annotation)).convert
+
+
+def convert_with_names(convert: Converter, value: Value, resolve: Resolver | None) -> Value:
+    """Run a converter so that its references, at any depth, also accept `KIND:NAME`."""
+    before = _resolver.set(resolve)
+    try:
+        return convert(value)
+    finally:
+        _resolver.reset(before)
 
 
 def type_name(annotation: Any) -> str:
@@ -230,7 +244,7 @@ def _anything(value: Value) -> Value:
     return value
 
 
-def _compile_reference() -> _Compiled:
+def _compile_reference(targets: tuple[Any, ...]) -> _Compiled:
     """A reference is an object id as a string, or "user:NAME" for a user's object."""
     from connserver.protocol.references import Ref  # as in `annotations`: only for plugins
 
@@ -241,6 +255,8 @@ def _compile_reference() -> _Compiled:
             raise _mismatch("an object id (16 hex digits)", value)
         if value.startswith("user:"):
             return Ref(named_id("user", value[5:]), value[5:])
+        if ":" in value and not is_oid(value) and (resolve := _resolver.get()):
+            return Ref(resolve(value, targets))
         return Ref(value)
 
     return _Compiled("object id", to_reference, frozenset({str, Ref}))
@@ -317,7 +333,7 @@ def _violated_bound(
 def _compile_unbounded(type_: Type) -> _Compiled:
     match type_:
         case Primitive("reference"):
-            return _compile_reference()
+            return _compile_reference(type_.targets)
         case Primitive(name):
             return _compile_scalar(type_.cls) if type_.cls else _PRIMITIVES[name]
         case OneOf(options):

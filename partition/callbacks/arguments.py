@@ -34,7 +34,7 @@ from connserver.protocol.annotations import (
     options_of,
     read_annotation,
 )
-from connserver.protocol.conversion import converter, type_name
+from connserver.protocol.conversion import Resolver, convert_with_names, converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
@@ -140,6 +140,7 @@ class Signature(Struct, frozen=True):
     * `result`: the `T` of a parameter `result: Result[T]`.
     * `function`, `returns`: the qualified name of the callback, and the type of its result.
     * `translate`: applies the plugin's type migrations to the arguments.
+    * `resolve`: turns `KIND:NAME` into an ID.
     * `decodes`: whether the arguments need `decoded`.
     * `wraps_maps`: it returns a map whose keys are not names, which is sent as the field `result`.
     * `is_legacy`: its parameters have the `legacy_type` of their annotations.
@@ -157,6 +158,7 @@ class Signature(Struct, frozen=True):
     function: str = ""
     returns: Type = Primitive("any")
     translate: Translate | None = None
+    resolve: Resolver | None = None
     decodes: bool = False
     wraps_maps: bool = False
     is_legacy: bool = False
@@ -271,13 +273,21 @@ class Signature(Struct, frozen=True):
                 used += 1
                 try:
                     value = parameter.convert_stored(value) if is_stored else parameter.convert(value)
-                except ValueError as error:
-                    raise ClientError("bad_argument", self._wrong(parameter.name, error)) from None
+                except ValueError:
+                    value = self._convert_with_names(parameter, value, is_stored)
             if parameter.keyword:
                 keywords[parameter.name] = value
             else:
                 positional.append(value)
         return positional, keywords, used
+
+    def _convert_with_names(self, parameter: Parameter, value: Value, is_stored: bool) -> Any:
+        """A second attempt, so that IDs cost nothing more, and `Ref | str` keeps a string with a colon."""
+        convert = parameter.convert_stored if is_stored else parameter.convert
+        try:
+            return convert_with_names(convert, value, self.resolve)
+        except ValueError as error:
+            raise ClientError("bad_argument", self._wrong(parameter.name, error)) from None
 
     def convert(self, parameter: Parameter, fields: Mapping[str, Value]) -> Any:
         """Convert one argument; ClientError `bad_argument`."""

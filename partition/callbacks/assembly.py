@@ -42,6 +42,8 @@ from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.migration_assembly import apply_type_migrations
 from partition.callbacks.mistakes import report_mistakes, warn_of_missing_guards
+from partition.callbacks.named_references import accept_names
+from partition.callbacks.object_methods import add_object_methods
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
@@ -121,10 +123,13 @@ def _build(
             add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
+    for plugin in listed:
+        add_object_methods(plugin, table, is_running=plugin.name in running)
     _check_visible(table, kinds)
     check_borrowing(table)
     warn_of_missing_guards(table)
     apply_renames(listed, table)
+    accept_names(table)
     table.name_calls()
     for plugin in listed:
         for tick in plugin.periodic_tasks:

@@ -61,7 +61,7 @@ def check_borrowing(table: PluginTable) -> None:
         if method.signature.borrows:
             method.source.refuse(cannot_borrow(method))
     for method in methods:
-        for parameter in method.signature.borrows:
+        for parameter in (method.callee or method).signature.borrows:
             if parameter.borrowed and not table.kinds.names_of(parameter.borrowed):
                 method.source.refuse(
                     f"{method.name}: `{parameter.name}` is annotated with {parameter.borrowed.__name__}, "

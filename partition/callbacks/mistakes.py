@@ -19,11 +19,11 @@ from connserver.plugin.declarations import (
 from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
-from connserver.plugin.rooms import DECLARED, RoomObject
+from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject, RoomTick
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.protocol.introspection import parameters_of
-from connserver.world import Entity
+from connserver.world import Avatar, Entity
 from partition.callbacks.class_attributes import check_attribute
 from partition.callbacks.plugin_table import PluginTable
 
@@ -62,8 +62,8 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
         if next(iter(parameters_of(callback.function)), "") == "self":
             report(
                 callback.source,
-                f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in the "
-                "class of a room, write @method(…) for clients, @every(…), or nothing for timers and calls",
+                f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in a "
+                "class, write @method(…) for clients, and in a room @every(…), or nothing for timers and calls",
             )
 
 
@@ -80,11 +80,17 @@ def warn_of_missing_guards(table: PluginTable) -> None:
 def _check_method(
     kind: KindDeclaration, name: str, function: Callable[..., Any], report: Callable[[SourceLine, str], None]
 ) -> None:
-    if hasattr(function, DECLARED) and not issubclass(kind.cls, RoomObject | Entity):
+    declared = getattr(function, DECLARED, None)
+    if isinstance(declared, RoomTick) and not issubclass(kind.cls, RoomObject | Entity):
         report(
             source_of(function),
-            f"kind {kind.name}: @method and @every are for rooms, so nothing calls {name}; write a "
-            "function outside of the class, with @plugin.method or @plugin.every",
+            f"kind {kind.name}: @every is for rooms, so nothing calls {name}; write a function outside of "
+            "the class, with @plugin.every",
+        )
+    has_target = isinstance(declared, RoomMethod) and (declared.target or declared.create)
+    if has_target and issubclass(kind.cls, RoomObject | Avatar):
+        source_of(function).refuse(
+            f"kind {kind.name}: {name} runs on the caller's own room or avatar; omit `target` and `create`"
         )
     if name == "__post_init__":
         source_of(function).warn(

@@ -65,9 +65,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     step_hz: float = 0.0
     after_commit: bool = False
     unbound: Callable[..., Any] | None = None
-    """For a room: the class's own function, which takes `self` before `ctx`."""
+    """For a room or an object method: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """For an entity: the name of the method that `function` calls."""
+    callee: Method | None = None
+    """For a forwarder: the method that it calls; see `partition.callbacks.object_methods`."""
 
     @property
     def is_built_in(self) -> bool:
@@ -310,6 +312,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename, which the previous release cannot load."""
+    with_object_methods: dict[str, str] = field(default_factory=dict)
+    """By plugin, a `@method` outside rooms and avatars, which release 0.6.0 ignores or refuses."""
     former_forms: dict[str, FormerForms] = field(default_factory=dict)
     """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))

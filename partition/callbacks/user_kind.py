@@ -65,7 +65,7 @@ def _declared_class(table: PluginTable, plugins: Sequence[Plugin]) -> type[Objec
         if not issubclass(kind.cls, cls):
             method.source.refuse(
                 f"{method.name} runs on the user object, and {label}; annotate `me` with "
-                f"{kind.cls.__name__} instead of {cls.__name__}"
+                f"{kind.cls.__name__} instead of {cls.__name__}, or make it a @method of that class"
             )
     return kind.cls
 
@@ -81,7 +81,8 @@ def _inferred_class(table: PluginTable) -> type[Object] | None:
             raise PluginLoadError(
                 f"all user objects have the same kind, but {by.name} of plugin {by.plugin} annotates `me` "
                 f"with {_class_label(chosen[0], table)}, and {method.name} of plugin {method.plugin} with "
-                f"{_class_label(cls, table)}; annotate `me` as Object in one of them"
+                f"{_class_label(cls, table)}; annotate `me` as Object in one of them, or make it a "
+                "@method of its class"
             )
     if chosen is None:
         return None

@@ -194,9 +194,9 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
                 known = ", ".join(hook for hook in hooks if hasattr(base, hook))
                 source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
             declared = declaration_of(cls, name)
-            if declared is not None and not (isinstance(declared, RoomMethod) and base is Avatar):
+            if declared is not None and not (isinstance(declared, RoomMethod) and base is not Projectile):
                 source_of(value).refuse(
-                    f"{label}: nothing calls {name}: @method is for avatars, and instead of @every "
+                    f"{label}: nothing calls {name}: projectiles have no @method, and instead of @every "
                     "write `think`"
                 )
 

@@ -121,7 +121,7 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
     declared: WorldDeclaration
     kinds: tuple[EntityKind, ...]
     avatar: EntityKind
-    methods: Mapping[str, Method]
+    methods: dict[str, Method]
     spawn_points: Mapping[str, tuple[SpawnPoint, ...]]
     row_format: int
     state: StateKind | None = None

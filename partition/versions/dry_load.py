@@ -212,6 +212,7 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
         }
+        | {name: f"{method} is a method of a kind" for name, method in table.with_object_methods.items()}
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds

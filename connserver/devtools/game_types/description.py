@@ -127,7 +127,7 @@ class _Reader:
         chunk_methods = {f"{name}.chunk" for name in table.worlds}  # only the libraries call these
         for name, method in sorted(table.methods.items()):
             if not method.room and name not in chunk_methods:
-                methods.append(self._method(name, method.function, 2))
+                methods.append(self._object_method(method) or self._method(name, method.function, 2))
         worlds = tuple(self._world(world) for _, world in sorted(table.worlds.items()))
         return Game(shared, tuple(methods), rooms, shapes.records, worlds)
 
@@ -139,7 +139,8 @@ class _Reader:
             if isinstance(declared := declaration_of(avatar.cls, attribute), RoomMethod)
         }
         methods = [
-            replace(self._method(name, functions[name], 2), is_input=method.fast and not method.guard)
+            self._object_method(method)
+            or replace(self._method(name, functions[name], 2), is_input=method.fast and not method.guard)
             for name, method in sorted(world.methods.items())
         ]
         return World(
@@ -236,6 +237,16 @@ class _Reader:
             if parameter.kind is not parameter.VAR_KEYWORD
         )
         return Method(name, arguments, len(arguments) < len(declared), self._reply(hints.get("return", Any)))
+
+    def _object_method(self, method: Any) -> Method | None:
+        """Describe the `@method` of an ordinary kind, which clients call with a target and no `caller`."""
+        if method.unbound is None:
+            return None
+        arguments = tuple(
+            Member(each.name, self._shapes.of(each.annotation), not each.required)
+            for each in method.signature.parameters
+        )
+        return replace(self._method(method.name, method.unbound, 2), arguments=arguments)
 
     def _reply(self, returned: Any) -> Type:
         """Return the reply type for a return annotation. A `Reply[T]` has the fields of a returned `T`."""

@@ -73,7 +73,7 @@ class ClientCalls:
                     session, session.replies[cached], str(message.get("room"))
                 )
             method = group.plugins.methods.get(msg)
-            if method is not None and method.signature.borrows and session.replies[cached] is None:
+            if method and (method.callee or method).signature.borrows and session.replies[cached] is None:
                 session.transaction = key, group.turn.world_time
             return
         request = PendingRequest(session.oid, key, source, msg, request_id)
@@ -131,10 +131,10 @@ class ClientCalls:
         if builtin is None:
             method = group.dispatcher.plugins.methods.get(request.msg)
             builtin = ROOM_METHOD if method is not None and method.room else None
-            if method is not None and method.signature.borrows:
-                session.transaction = request.key, group.turn.world_time
-            elif method is not None and builtin is None and method.rate_hz:
+            if method is not None and method.rate_hz and builtin is None and not method.signature.borrows:
                 group.executor.hold_if_lent(session.user)  # before the call counts against its rate limit
+            if method is not None and (method.callee or method).signature.borrows:
+                session.transaction = request.key, group.turn.world_time
         if builtin is None:
             arguments = {name: value for name, value in message.items() if name not in ("msg", "id")}
             caller = caller_of_session(session)

@@ -14,7 +14,7 @@ from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.turn import TurnBuilder
-from partition.messages.operations import Answered
+from partition.messages.operations import Answered, TransactionEnded
 from partition.messages.pending_requests import PendingRequest, RequestKey, RequestSource
 
 _REPLY = OutputKind.REPLY  # Cached, because Enum members are slow to look up in Python 3.11.
@@ -98,6 +98,8 @@ class ReplySender:
             self.send(source, body, reads=reads)
         if source != request.source and source[:2] == request.source[:2]:
             self.send(request.source, body, reads=reads)  # the gateway counts both as unanswered
+        if session is not None and session.transaction:  # that of an object method ends only with its reply
+            self._router.send_volatile(session.oid, TransactionEnded(session.oid, request.key))
 
     def send(self, source: RequestSource, body: bytes, *, reads: bool = True) -> None:
         """Send a packed reply without storing it."""

@@ -37,8 +37,18 @@ def test_a_crop_is_harvested_once_it_is_ripe(world: TestWorld) -> None:
 def test_players_donate_to_one_guild(world: TestWorld) -> None:
     ann = world.login("ann")
     bob = world.login("bob", apart_from=ann)
-    assert [client.call("guild.donate", guild="red", gold=60)["result"] for client in (ann, bob)] == [60, 120]
-    assert ann.call("guild.donate", guild="red", gold=60)["code"] == "bad_amount"
+    assert [client.call("guild.donate", guild="guild:red", gold=60)["result"] for client in (ann, bob)] == [
+        60,
+        120,
+    ]
+    assert ann.call("guild.donate", guild="guild:red", gold=60)["code"] == "bad_amount"
+
+
+def test_only_its_owner_engraves_a_rack(world: TestWorld) -> None:
+    ann, bob = world.login("ann"), world.login("bob")
+    rack = world.create("rack", owner=ann.oid, slots={"1": {}})
+    assert bob.call("rack.engrave", rack=rack, slot=1, rune="frost")["code"] == "no_sword"
+    assert ann.call("rack.engrave", rack=rack, slot=1, rune="fire")["runes"] == ["fire"]
 
 
 def test_a_gift_changes_both_bags_or_neither(world: TestWorld) -> None:

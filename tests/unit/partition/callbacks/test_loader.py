@@ -176,7 +176,7 @@ def test_a_file_saved_twice_within_a_second_is_read_again(tmp_path: Path) -> Non
             "from connserver import every\n@plugin.kind('a')\nclass A(Object):\n"
             "    @every(hz=1)\n    def x(self, ctx): pass",
             8,
-            "@method and @every are for rooms, so nothing calls x",
+            "@every is for rooms, so nothing calls x",
         ),
         ("@plugin.on_join\ndef x(ctx, me, a): pass", 5, r"parameters \(ctx, me\) only"),
         (
