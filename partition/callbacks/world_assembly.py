@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 import msgpack
 from msgspec.structs import replace
 
-from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod
-from connserver.plugin.source_lines import SourceLine, source_of, source_of_attribute
-from connserver.protocol.introspection import parameters_of
-from connserver.protocol.objects import Object
+from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.packing import array_header
 from connserver.world import Avatar, Entity, Instance, Projectile, WorldState
 from connserver.world.avatar import CLICK
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
-from partition.callbacks.arguments import Signature
 from partition.callbacks.checks import IN_AVATAR_JOIN, as_check, context_first
+from partition.callbacks.class_methods import HOOKS, add_internal_methods, calling
 from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.generator_checks import warn_of_randomness
 from partition.callbacks.kind_assembly import require_defaults
@@ -39,11 +35,7 @@ from partition.callbacks.world_runs import WorldRuns
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import Kind
 
-HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
-"""The handlers with the parameters `(self, ctx)` that the server calls."""
 AREA_HOOKS: Final = ("on_enter_area", "on_exit_area")
-CREATING: Final = ("claim", "_cs_create")
-"""The methods of an `Instance` that create it."""
 
 MAX_KINDS: Final = 128
 """Per world, so that the number of a kind takes one byte."""
@@ -104,10 +96,10 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
     if declared.state is not None:
         stored = table.kinds.of_class(declared.state)
         state = state_kind(
-            declared, stored, _add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
+            declared, stored, add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
         )
     instances = [
-        instance_kind(cls, kind, _add_internal_methods(cls, kind, plugin, table))
+        instance_kind(cls, kind, add_internal_methods(cls, kind, plugin, table))
         for kind in table.kinds.by_name.values()
         if issubclass(cls := kind.cls, Instance) and cls.DECLARATION.world is declared
     ]
@@ -129,7 +121,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     kind = table.kinds.of_class(cls)
     base = next(base for base in (Avatar, Projectile, Entity) if issubclass(cls, base))
     _check_class(cls, base, kind)
-    handlers = _add_internal_methods(cls, kind, plugin, table)
+    handlers = add_internal_methods(cls, kind, plugin, table)
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
     if issubclass(cls, Avatar) and "on_join" in hooks:
         check = as_check(cls.on_join, IN_AVATAR_JOIN, can_commit=True)
@@ -201,59 +193,6 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
                 )
 
 
-def _add_internal_methods(
-    cls: type[Object], kind: Kind, plugin: Plugin, table: PluginTable
-) -> dict[str, Method]:
-    """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
-    methods = {}
-    base = next(base for base in (WorldState, Instance, Entity) if issubclass(cls, base))
-    for attribute, function in inspect.getmembers(cls, inspect.isfunction):
-        is_hook = attribute in (*HOOKS, "on_start") and hasattr(
-            Avatar if issubclass(cls, Avatar) else base, attribute
-        )
-        is_hook = is_hook or (attribute == "on_arrive" and issubclass(cls, Entity) and cls._has_on_arrive)
-        if not is_hook and list(parameters_of(function))[1:2] != ["ctx"]:
-            continue
-        label, source = f"{plugin.name}.{kind.name}.{attribute}", source_of(function)
-        try:
-            signature = read_room_signature(function, label, source, cls, member=False, internal=True)
-        except PluginLoadError:
-            if is_hook:
-                raise
-            continue  # a helper, with parameters that cannot be stored
-        if is_hook:
-            _check_hook(attribute, signature, label, source)
-        owners = [owner for owner in cls.__mro__ if attribute in vars(owner)]
-        # It runs on every class that shares the method, and calls that class's override.
-        target = owners[-1] if issubclass(owners[-1], Object) else base
-        method = methods[attribute] = table.internals[label] = Method(
-            name=label,
-            plugin=plugin.name,
-            version=plugin.version,
-            function=_calling(attribute),
-            attribute=attribute,
-            source=source,
-            signature=replace(signature, me=target),
-            create=base is Instance and attribute in CREATING,
-        )
-        for owner in owners:
-            if inspect.isfunction(vars(owner)[attribute]):
-                table.by_function.setdefault(vars(owner)[attribute], method)
-    return methods
-
-
-def _check_hook(attribute: str, signature: Signature, label: str, source: SourceLine) -> None:
-    allowed = [("purpose", str)] if attribute == "on_arrive" else []
-    parameters = [(parameter.name, parameter.annotation) for parameter in signature.parameters]
-    if signature.takes_result or parameters not in ([], allowed):
-        other = ' or (self, ctx, purpose: str = "")' if allowed else ""
-        source.refuse(f"{label}: its parameters must be (self, ctx){other}")
-
-
-def _calling(attribute: str) -> Callable[..., Any]:
-    return lambda ctx, me, /, *positional, **keywords: getattr(me, attribute)(ctx, *positional, **keywords)
-
-
 def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
     methods: dict[str, Method] = {}
     for attribute, function in inspect.getmembers(avatar.cls, inspect.isfunction):
@@ -268,7 +207,7 @@ def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
             name=declared.name,
             plugin=plugin.name,
             version=plugin.version,
-            function=_calling(attribute),
+            function=calling(attribute),
             attribute=attribute,
             source=source,
             signature=read_room_signature(function, declared.name, source, avatar.cls, member=False),

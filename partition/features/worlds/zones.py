@@ -22,13 +22,13 @@ from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
 from partition.features.core import Core
+from partition.features.states import WorldStates
 from partition.features.worlds.arrivals import ZonesWithArrivals
 from partition.features.worlds.crossings import Crossing, find_crossings
 from partition.features.worlds.entries import NOWHERE, Entry, Player
 from partition.features.worlds.instance_exports import export_contents
 from partition.features.worlds.layout import region_named, world_of, zone_address
 from partition.features.worlds.records import StoredPlayer, locator_id, ownerships, player_id
-from partition.features.worlds.states import WorldStates
 from partition.features.worlds.terrain.obstacles import Obstacles
 from partition.features.worlds.terrain.terrains import Terrains
 from partition.features.worlds.zone import ROUNDING_TILES, Zone

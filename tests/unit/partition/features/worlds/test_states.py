@@ -10,7 +10,7 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.testing import TestWorld
 from connserver.world import Avatar, Entity, TileMap, World, WorldState, nearby
 from partition.callbacks.assembly import assemble
-from partition.features.worlds.states import RETRY_S
+from partition.features.states import RETRY_S
 from partition.messages.world_operations import ReplicateState
 from tests.support.assembled import assembled_world
 
