@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from connserver.plugin import (
         Bounds,
         Context,
+        GameState,
         HttpRequest,
         HttpResponse,
         Login,
@@ -36,6 +37,7 @@ __all__ = [
     "Bounds",
     "ClientError",
     "Context",
+    "GameState",
     "HttpRequest",
     "HttpResponse",
     "Login",

@@ -210,6 +210,8 @@ OBJECT_BYTES = 1 << 20
 """Packed size of one object: it is checked and packed completely at every change."""
 NEARBY_BYTES = 2_048
 """The packed size of the fields of an entity that nearby players see."""
+GAME_STATE_BYTES = 16_384
+"""The packed size of the values of a `GameState`."""
 WORLD_STATE_BYTES = 4_096
 """The packed size of the values of a `WorldState`."""
 TRACKED_ENTITIES = 32

@@ -121,6 +121,7 @@ class Group:
         self.reply_sender, self.rejections, self.loans = core.reply_sender, core.rejections, core.loans
         self.executor, self.retries = core.executor, core.executor.retries
         self.timer_runs, self.user_hooks, self.stops = core.timer_runs, core.user_hooks, core.stops
+        self.states = core.states
         self.recall = Recall(core)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
@@ -171,7 +172,9 @@ class Group:
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self.background_work = BackgroundWork(core, self.people, background)
-        dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new, core.stops.seconds_since)
+        dispatcher.serve(
+            self.people, self.worlds.zones, core.states, core.timer_runs.is_new, core.stops.seconds_since
+        )
         core.router.handle(Wake, lambda operation: None)
 
         self._registries = (
@@ -196,9 +199,11 @@ class Group:
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
             self.stops.load(session.logged_in for _, session in self.system_objects.all(StoredSession))
+            self.states.load()
             self._load_registries(on_turn)
             for part in dependents:
                 part.load()
+            self.states.refresh()
             self.inputs.refresh()
             self._end_orphans()
 
@@ -291,6 +296,7 @@ class Group:
         former = self.dispatcher.plugins
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
+        self.states.load()
         self.rejections.plugins_changed(plugins)
         self.transients.convert()
         self.jobs.plugins_changed(former)
@@ -302,6 +308,7 @@ class Group:
         self.scheduler.periodic_tasks.plugins_changed()
         self.room_services.members.load()
         self._start_world_time()
+        self.states.refresh()
         self.worlds.plugins_changed(former)
         self.transients.report_resets()
         self._end_orphans()

@@ -10,6 +10,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret
+from connserver.plugin.state import GameState
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.objects import Object, sensitive, transient
 from connserver.protocol.references import Ref
@@ -18,6 +19,7 @@ __all__ = [
     "Bot",
     "Bounds",
     "Context",
+    "GameState",
     "HttpRequest",
     "HttpResponse",
     "Log",

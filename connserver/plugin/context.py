@@ -15,10 +15,12 @@ from typing import Any, TypeVar, overload
 from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
+from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 
 K = TypeVar("K", bound=Object)
+G = TypeVar("G", bound=GameState)
 
 Target = Object | Ref[Object] | str | int
 """Identifies an object: the object itself, a `Ref`, or its ID as an integer or 16 hex digits."""
@@ -138,6 +140,13 @@ class Context(ABC):
 
         The built-in parts read it to avoid calls and stored data that nodes with the previous release would
         not understand. Games do not need it.
+        """
+
+    @abstractmethod
+    def state(self, kind: type[G], /) -> G:
+        """Return a read-only copy of a `GameState`, in any handler. It can be slightly out of date.
+
+        To change the state, call one of its methods: `ctx.call(ctx.state(Live), Live.start_sale)`.
         """
 
     @abstractmethod

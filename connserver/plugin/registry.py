@@ -37,6 +37,7 @@ from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration, declare_room
 from connserver.plugin.rooms import RESERVED_PREFIXES, RoomObject, check_method_name
 from connserver.plugin.source_lines import SourceLine, caller, source_of
+from connserver.plugin.state import GameState
 from connserver.plugin.type_migrations import (
     Converted,
     TypeMigration,
@@ -48,6 +49,7 @@ from connserver.protocol.objects import Object
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type[Object])
 R = TypeVar("R", bound=type[RoomObject])
+S = TypeVar("S", bound=type[GameState])
 
 _is_plugin_name = re.compile(r"[a-z][a-z0-9_-]{0,31}\Z").match
 _is_internal_name = re.compile(r"[A-Za-z0-9_.-]{1,64}\Z").match
@@ -172,6 +174,22 @@ class Plugin:
                 )
             )
             return cls
+
+        return declare
+
+    def state(self, name: str, *, schema: int = 1, undo: UndoPolicy = "reverse") -> Callable[[S], S]:
+        """Register a subclass of `GameState` as a kind with one object, which commands call `NAME:NAME`.
+
+        `schema` and `undo` are as in `@plugin.kind`.
+        """
+        source = caller()
+        if not isinstance(name, str):
+            source.refuse('@plugin.state needs a name, as in @plugin.state("live")')
+
+        def declare(cls: S) -> S:
+            if not (isinstance(cls, type) and issubclass(cls, GameState)):
+                source.refuse(f"state {name}: write class {getattr(cls, '__name__', 'X')}(GameState)")
+            return self.kind(name, schema=schema, undo=undo)(cls)
 
         return declare
 

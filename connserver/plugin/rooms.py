@@ -105,8 +105,8 @@ def shared(
 
     A shared field of a room object is sent to every member; a shared field of a user object is sent to that
     user's own clients. Clients receive the full value once, and then each change after it is committed.
-    A shared field of a `WorldState` is sent to all players in its world, and one of an `Instance` to those
-    in that instance.
+    A shared field of a `GameState` is sent to all clients, one of a `WorldState` to the players in its world,
+    and one of an `Instance` to those in that instance.
 
     * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
       `dict[str, Pawn]`. Changes are sent at the room's `send_hz` and, as with `transient` fields, are not

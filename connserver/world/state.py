@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from connserver.plugin.context import Context
-from connserver.protocol.objects import Object
+from connserver.plugin.state import GameState
 
 
-class WorldState(Object):
-    """The base class of world-wide state. Subclass it, apply `@plugin.kind`, and pass it to `World`.
+class WorldState(GameState):
+    """The `GameState` of a world. Subclass it, apply `@plugin.kind`, and pass it to `World`.
 
     The server creates one object of the kind, which has the world's name. Every handler reads it as
-    `World.state`, and clients receive its `shared` fields. Any method with the signature `(self, ctx, …)`
-    can be the target of a timer, `ctx.call` or `then`. See the [limits](worlds.md#world-wide-state).
+    `World.state`, and its players receive its `shared` fields. See the [rules](worlds.md#world-wide-state).
 
     Example:
 
@@ -33,6 +31,3 @@ class WorldState(Object):
             def ready(self, ctx: Context) -> None:
                 ctx.call(castle.state, Siege.next_wave)
     """
-
-    def on_start(self, ctx: Context) -> None:
-        """Called once, in the transaction that creates the object. Set its first timers here."""

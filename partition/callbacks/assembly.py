@@ -25,8 +25,9 @@ from connserver.plugin.declarations import (
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
+from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, WorldState
+from connserver.world import Entity, Instance
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.callbacks.exports import add_export_methods
@@ -46,6 +47,7 @@ from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
 from partition.callbacks.signatures import read_background_signature, read_job_signature, read_signature
+from partition.callbacks.state_assembly import add_game_states
 from partition.callbacks.user_kind import choose_user_kind
 from partition.callbacks.world_assembly import add_worlds
 from partition.objects.kinds import Kind, Kinds
@@ -118,6 +120,7 @@ def _build(
             add_http(http, plugin, table)
     for plugin in listed:
         with table.conversions[plugin.name].applied():
+            add_game_states(plugin, table)
             add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
@@ -246,8 +249,8 @@ class _Callbacks:
                     f"{declared.name}: create=True cannot create a room; its first member does: use "
                     f'ctx.room("{kind.name}").join(…)'
                 )
-            if issubclass(kind.cls, WorldState):
-                declared.source.refuse(f"{declared.name}: the server creates a WorldState; omit create=True")
+            if issubclass(kind.cls, GameState):
+                declared.source.refuse(f"{declared.name}: the server creates a state; omit create=True")
             if issubclass(kind.cls, Entity):
                 declared.source.refuse(f"{declared.name}: create=True cannot create an entity; spawn it")
             require_defaults(kind, declared.source, f"{declared.name} creates objects of kind {kind.name}")
@@ -333,11 +336,11 @@ def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]
         if (
             any(field.shared and not field.shared.is_inherited for field in kind.shared)
             and kind.name != table.kinds.user
-            and not issubclass(kind.cls, RoomObject | WorldState | Instance)
+            and not issubclass(kind.cls, RoomObject | GameState | Instance)
         ):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
-                "rooms (@plugin.room) and of users are sent. To make it the user's kind, write "
+                "rooms (@plugin.room), states and users are sent. To make it the user's kind, write "
                 f'@plugin.kind("{kind.name}", user=True)'
             )
 

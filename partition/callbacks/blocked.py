@@ -56,8 +56,8 @@ class DataMissing(Blocked):
     `is_overdue`: it has been missing for so long that clients should not wait for it.
     """
 
-    def __init__(self, oid: int = 0, *, is_overdue: bool = False) -> None:
-        super().__init__(oid, NOT_LOADED, 100)
+    def __init__(self, oid: int = 0, *, is_overdue: bool = False, problem: str = NOT_LOADED) -> None:
+        super().__init__(oid, problem, 100)
         self.is_overdue = is_overdue
 
 

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import SourceLine, source_of
+from connserver.plugin.state import GameState
 from connserver.protocol.introspection import parameters_of
 from connserver.protocol.objects import Object
-from connserver.world import Avatar, Entity, Instance, WorldState
+from connserver.world import Avatar, Entity, Instance
 from partition.callbacks.arguments import Signature
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.signatures import read_room_signature
@@ -30,7 +31,7 @@ def add_internal_methods(
 ) -> dict[str, Method]:
     """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
     methods = {}
-    base = next(base for base in (WorldState, Instance, Entity) if issubclass(cls, base))
+    base = next(base for base in (GameState, Instance, Entity) if issubclass(cls, base))
     for attribute, function in inspect.getmembers(cls, inspect.isfunction):
         is_hook = attribute in (*HOOKS, "on_start") and hasattr(
             Avatar if issubclass(cls, Avatar) else base, attribute

@@ -28,6 +28,7 @@ from connserver.plugin.checked_calls import checked_call
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
+from connserver.plugin.state import GameState
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
@@ -70,11 +71,13 @@ from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.notifications import has_no_answer
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, take_option
+from partition.callbacks.world_table import StateKind
 from partition.objects.decoded_fields import encode_fields
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
 K = TypeVar("K", bound=Object)
+G = TypeVar("G", bound=GameState)
 
 NO_OBJECT = 1
 """The sender of the calls whose handler has neither `me` nor a user."""
@@ -221,11 +224,23 @@ class RunContext(Context):
         assert zones is not None, "only a group runs worlds"
         return zones.terrains.open(self, world, place).in_units
 
+    def state(self, kind: type[G], /) -> G:
+        state = self._environment.plugins.states.get(kind)
+        if state is None:
+            raise TypeError(
+                f"ctx.state needs a class with @plugin.state, not {getattr(kind, '__name__', kind)!r}; the "
+                "state of a world is world.state"
+            )
+        return cast(G, self._read_state(state))
+
     def world_state(self, world: str) -> WorldState:
         """See `World.state`."""
-        zones = self._environment.zones
-        assert zones is not None, "only a group runs worlds"
-        return zones.world_state(world)
+        return cast(WorldState, self._read_state(cast(StateKind, self.plugins.worlds[world].state)))
+
+    def _read_state(self, state: StateKind) -> Object:
+        states = self._environment.states
+        assert states is not None, "only a group has states"
+        return states.read(state)
 
     def stored_id(self, target: Target) -> int:
         """Return the ID under which a target is stored. For an entity away from home, that is not its own."""

@@ -46,7 +46,7 @@ from partition.callbacks.effects import (
     any_durable,
     memory_demand,
 )
-from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
+from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, States, Zones
 from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.incidents import Incidents
 from partition.callbacks.invocation import Invocation
@@ -129,6 +129,7 @@ class Dispatcher:
         self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
         self.zones: Zones | None = None
+        self._states: States | None = None
         self._is_new_timer: Callable[[SetTimer], bool] = lambda timer: True
         self._stopped_s: Callable[[float], float] = lambda since: 0.0
         self._level: int = KNOWN
@@ -140,7 +141,14 @@ class Dispatcher:
         self.plugins = plugins
         self._incidents.clear_failing()
         self._environment = CallbackEnvironment(
-            plugins, self.random, self._on_log, self._people, self._level, self.zones, self._stopped_s
+            plugins,
+            self.random,
+            self._on_log,
+            self._people,
+            self._level,
+            self.zones,
+            self._stopped_s,
+            self._states,
         )
         self.store.bind(plugins.kinds)
         self.schedule.use(plugins.periodic_tasks)
@@ -149,12 +157,16 @@ class Dispatcher:
         self,
         people: People,
         zones: Zones,
+        states: States,
         is_new_timer: Callable[[SetTimer], bool],
         stopped_s: Callable[[float], float],
     ) -> None:
-        """Give callbacks access to the group's sessions, rooms, zones, timers and stops."""
+        """Give callbacks access to the group's sessions, rooms, zones, states, timers and stops."""
         self._people, self.zones, self._is_new_timer, self._stopped_s = people, zones, is_new_timer, stopped_s
-        self._environment = replace(self._environment, people=people, zones=zones, stopped_s=stopped_s)
+        self._states = states
+        self._environment = replace(
+            self._environment, people=people, zones=zones, states=states, stopped_s=stopped_s
+        )
 
     @property
     def level(self) -> int:

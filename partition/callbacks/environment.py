@@ -11,7 +11,7 @@ from msgspec import Struct
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object, copied
-from connserver.world import Entity, TileMap, WorldState
+from connserver.world import Entity, TileMap
 from partition.callbacks.blocked import Participant
 from partition.callbacks.context_views import (
     Smoothing,
@@ -20,7 +20,7 @@ from partition.callbacks.effects import (
     Caller,
 )
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.world_table import Classes
+from partition.callbacks.world_table import Classes, StateKind
 
 if TYPE_CHECKING:
     from partition.callbacks.context import RunContext
@@ -107,9 +107,6 @@ class Zones(Protocol):
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
 
-    def world_state(self, world: str) -> WorldState:
-        """See `World.state`."""
-
     def instances_of(self, world: str, user: int) -> dict[str, bool]:
         """Return the zones that are deleted with a user of this group, and whether it is their owner."""
 
@@ -118,6 +115,13 @@ class Zones(Protocol):
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""
+
+
+class States(Protocol):
+    """The group's copies of the game's states."""
+
+    def read(self, state: StateKind) -> Object:
+        """See `Context.state`."""
 
 
 class Nobody:
@@ -170,3 +174,4 @@ class CallbackEnvironment(Struct, frozen=True):
     level: int
     zones: Zones | None = None
     stopped_s: Callable[[float], float] = lambda since: 0.0
+    states: States | None = None

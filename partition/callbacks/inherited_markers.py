@@ -12,8 +12,9 @@ from connserver.plugin.declarations import KindDeclaration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject, Shared
 from connserver.plugin.source_lines import source_of_attribute
+from connserver.plugin.state import GameState
 from connserver.protocol.objects import NO_DEFAULT, Sensitive, Transient
-from connserver.world import Entity, WorldState
+from connserver.world import Entity
 from connserver.world.fields import visible_fields
 from partition.objects.drafts import ContainerField
 from partition.objects.shared_fields import check_shared
@@ -73,8 +74,8 @@ def _obstacle(marker: object, declared: KindDeclaration, plugin: Plugin, name: s
             return str(error)
         if not marker.fast:
             return ""
-    if issubclass(cls, WorldState):
-        return "a WorldState cannot have such fields"
+    if issubclass(cls, GameState):
+        return "a state cannot have such fields"
     criteria = (each for room in plugin.rooms if room.cls is cls for each in room.by)
     stored = (*declared.index, *declared.unique, *criteria, getattr(cls, "DOWNTIME_FIELD", ""))
     if name in stored and not isinstance(marker, Sensitive):

@@ -23,13 +23,14 @@ from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.state import GameState
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, WorldState
+from connserver.world import Entity, Instance
 from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.legacy import Conversions, is_server_code
-from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.callbacks.world_table import EntityKind, StateKind, WorldKind
 from partition.objects.former_forms import FormerForms
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
@@ -286,6 +287,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)
     worlds: dict[str, WorldKind] = field(default_factory=dict)
+    states: dict[type[Object], StateKind] = field(default_factory=dict)
+    """Those of the game. Each world has its own, because several worlds can share a class."""
     entities: dict[type[Object], EntityKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
     interceptor: Interceptor | None = None
@@ -322,6 +325,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
     def user_kind(self) -> str:
         """The name of the kind of user objects: declared by a plugin, or the built-in "user"."""
         return self.kinds.user
+
+    @property
+    def all_states(self) -> list[StateKind]:
+        """The states of the game and of its worlds."""
+        return [*self.states.values(), *(world.state for world in self.worlds.values() if world.state)]
 
     @property
     def max_send_hz(self) -> float:
@@ -387,11 +395,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
             method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
             method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
-        elif isinstance(owner, (Entity, WorldState, Instance)):
+        elif isinstance(owner, (Entity, GameState, Instance)):
             method = self.by_function.get(getattr(callback, "__func__", None))
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject | Entity | WorldState | Instance):
+        if method is None and isinstance(owner, RoomObject | Entity | GameState | Instance):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"

@@ -144,8 +144,8 @@ ERASURE: Final = _exception(
 )
 SETUP: Final = _exception(
     STORED,
-    "`on_spawn` at a spawn point, `WorldState.on_start`",
-    "The world sees what is missing, and needs no stored call.",
+    "`on_spawn` at a spawn point, a state's `on_start`",
+    "The server sees what is missing, and needs no stored call.",
     when_blocked=WhenBlocked.SKIP,
     on_failure=OnFailure.REPEAT,
 )

@@ -1,4 +1,4 @@
-"""Checks the kinds that hold the state of a world or of its instances, and builds read-only copies."""
+"""Checks the kinds that hold the state of a game, a world or an instance, and builds read-only copies."""
 
 from __future__ import annotations
 
@@ -9,31 +9,49 @@ from typing import get_type_hints
 from msgspec.structs import replace
 
 from connserver.errors import AdvisesCall
-from connserver.plugin.source_lines import source_of, source_of_attribute
+from connserver.plugin.registry import Plugin
+from connserver.plugin.source_lines import SourceLine, source_of, source_of_attribute
+from connserver.plugin.state import GameState
 from connserver.protocol.ids import named_id
 from connserver.protocol.objects import Object, copied
 from connserver.protocol.references import Ref
-from connserver.world import Instance
-from connserver.world.declarations import WorldDeclaration
+from connserver.world import Instance, WorldState
+from partition.callbacks.class_methods import add_internal_methods
 from partition.callbacks.kind_assembly import require_defaults
-from partition.callbacks.plugin_table import Method
+from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.world_table import InstanceKind, StateKind
 from partition.objects.kinds import Kind
 
 
-def state_kind(world: WorldDeclaration, kind: Kind, on_start: Method) -> StateKind:
-    """Prepare a subclass of `WorldState`. Raises PluginLoadError if it does not fit."""
-    label = f"kind {kind.name} is the state of world {world.name}"
-    require_defaults(kind, world.source, label)
+def add_game_states(plugin: Plugin, table: PluginTable) -> None:
+    """Add a plugin's states that belong to no world."""
+    for declared in plugin.kinds:
+        if issubclass(declared.cls, GameState) and not issubclass(declared.cls, WorldState):
+            add_state(declared.cls, plugin, table, declared.source)
+
+
+def add_state(
+    cls: type[GameState], plugin: Plugin, table: PluginTable, source: SourceLine, world: str = ""
+) -> StateKind:
+    """Add a state of the game or of a world. Raises PluginLoadError if it does not fit."""
+    kind = table.kinds.of_class(cls)
+    on_start = add_internal_methods(cls, kind, plugin, table)["on_start"]
+    label = f"kind {kind.name} is the state of " + (f"world {world}" if world else "the game")
+    require_defaults(kind, source, label)
     for name, field in kind.fields.items():
         if field.transient or field.sensitive:
-            (source_of_attribute(kind.cls, name) or world.source).refuse(
+            (source_of_attribute(kind.cls, name) or source).refuse(
                 f"{label}, which every group stores, so {name!r} cannot be transient or sensitive; declare "
                 "an ordinary field, which clients do not see either"
             )
     _refuse_other_hooks(kind, label)
     creating = replace(on_start, signature=replace(on_start.signature, me=kind.cls))
-    return StateKind(world.name, named_id(kind.name, world.name), kind, _read_only_class(kind), creating)
+    name = world or kind.name
+    read_only = _read_only_class(kind, "world.state" if world else f"ctx.state({cls.__name__})")
+    state = StateKind(name, world, named_id(kind.name, name), kind, read_only, creating)
+    if not world:
+        table.states[cls] = state
+    return state
 
 
 def instance_kind(cls: type[Instance], kind: Kind, methods: Mapping[str, Method]) -> InstanceKind:
@@ -74,14 +92,14 @@ def _refuse_other_hooks(kind: Kind, label: str) -> None:
             source_of(function).refuse(f"{label}, so the server never calls {name}; set a timer in on_start")
 
 
-def _read_only_class(kind: Kind) -> type[Object]:
+def _read_only_class(kind: Kind, expression: str) -> type[Object]:
     cls = kind.cls
 
     def refuse_change(self: Object, name: str, value: object = None) -> None:
         raise AttributeError(
             AdvisesCall(
-                f"world.state is read-only; change {name!r} in a method of {cls.__name__}, with "
-                f"ctx.call(world.state, {cls.__name__}.method)"
+                f"{expression} is read-only; change {name!r} in a method of {cls.__name__}, with "
+                f"ctx.call({expression}, {cls.__name__}.method)"
             )
         )
 

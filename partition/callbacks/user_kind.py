@@ -10,8 +10,9 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import source_of
+from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, WorldState
+from connserver.world import Entity, Instance
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.objects.kinds import REQUIRED, USER
@@ -59,8 +60,8 @@ def _declared_class(table: PluginTable, plugins: Sequence[Plugin]) -> type[Objec
     label = f"kind {kind.name} has user=True ({kind.source.file}:{kind.source.line})"
     if others:
         others[0].source.refuse(f"all user objects have the same kind, and {label}; remove one of the two")
-    if issubclass(kind.cls, RoomObject | Entity | WorldState | Instance):
-        kind.source.refuse(f"kind {kind.name}: user=True is not for rooms or worlds; subclass Object")
+    if issubclass(kind.cls, RoomObject | Entity | GameState | Instance):
+        kind.source.refuse(f"kind {kind.name}: user=True is not for rooms, states or worlds; subclass Object")
     for cls, method in _user_handlers(table):
         if not issubclass(kind.cls, cls):
             method.source.refuse(
@@ -105,7 +106,7 @@ def _class_of_me(callback: Callable[..., Any]) -> type[Object]:
 
 def _can_be_user(cls: type[Object], table: PluginTable) -> bool:
     kind = table.kinds.by_class.get(cls)
-    if kind is None or issubclass(cls, RoomObject | Entity | WorldState | Instance):
+    if kind is None or issubclass(cls, RoomObject | Entity | GameState | Instance):
         return False
     return all(field.default is not REQUIRED for field in kind.fields.values())
 

@@ -30,7 +30,7 @@ from partition.callbacks.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.signatures import read_room_signature
 from partition.callbacks.spawn_points import read_spawn_points
-from partition.callbacks.state_assembly import by_map, instance_kind, state_kind
+from partition.callbacks.state_assembly import add_state, by_map, instance_kind
 from partition.callbacks.world_runs import WorldRuns
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import Kind
@@ -92,12 +92,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
             f"{CLICK} the parameter `elevation: float | None = None`, and pass it on to super().walk"
         )
     schema = [(kind.kind.name, kind.public) for kind in kinds]
-    state = None
-    if declared.state is not None:
-        stored = table.kinds.of_class(declared.state)
-        state = state_kind(
-            declared, stored, add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
-        )
+    state = None if declared.state is None else add_state(declared.state, plugin, table, source, name)
     instances = [
         instance_kind(cls, kind, add_internal_methods(cls, kind, plugin, table))
         for kind in table.kinds.by_name.values()

@@ -1,4 +1,4 @@
-"""Tells the object store what is special about the kinds of a world: its entities and its state."""
+"""Tells the object store what is special about the kinds of entities and states."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from connserver.limits import NEARBY_BYTES, WORLD_STATE_BYTES
+from connserver.limits import GAME_STATE_BYTES, NEARBY_BYTES, WORLD_STATE_BYTES
+from connserver.plugin.state import GameState
 from connserver.world import Entity, Instance, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
@@ -22,8 +23,9 @@ NEARBY_LIMIT: Final = SizeLimit(
 STATE_LIMIT: Final = SizeLimit(
     WORLD_STATE_BYTES,
     "kind {kind}: its fields have {size} bytes, and at most {limit} are allowed, because every change sends "
-    "a WorldState to all groups; keep large data in another object",
+    "a state to all groups; keep large data in another object",
 )
+GAME_STATE_LIMIT: Final = replace(STATE_LIMIT, max_bytes=GAME_STATE_BYTES)
 INSTANCE_LIMIT: Final = SizeLimit(
     WORLD_STATE_BYTES,
     "instance {kind}: its `shared` fields have {size} bytes, and at most {limit} are allowed, because every "
@@ -32,9 +34,10 @@ INSTANCE_LIMIT: Final = SizeLimit(
 
 
 def with_world_options(kind: Kind) -> Kind:
-    """Return the kind with the options of an entity or of the state of a world or instance, if it is one."""
-    if issubclass(kind.cls, WorldState):
-        return replace(kind, public=kind.stored, public_limit=STATE_LIMIT)
+    """Return the kind with the options of an entity, a state or an instance, if it is one."""
+    if issubclass(kind.cls, GameState):
+        limit = STATE_LIMIT if issubclass(kind.cls, WorldState) else GAME_STATE_LIMIT
+        return replace(kind, public=kind.stored, public_limit=limit)
     if issubclass(kind.cls, Instance):
         return replace(kind, public=tuple(field.name for field in kind.shared), public_limit=INSTANCE_LIMIT)
     if not issubclass(kind.cls, Entity):

@@ -88,8 +88,12 @@ class SpawnPoint(Struct, frozen=True, eq=False):
 
 
 class StateKind(Struct, frozen=True, eq=False):
-    """The `WorldState` of a world. `read_only_class` is that of the copy that handlers read."""
+    """A `GameState`, which belongs to the whole game unless it has a `world`.
 
+    `name` is that of its object, and `read_only_class` the class of the copy that handlers read.
+    """
+
+    name: str
     world: str
     oid: int
     kind: Kind

@@ -5,6 +5,7 @@ Start with `core`, the services that all subpackages share. `host` is what the w
 * `sessions`, `rooms`: the built-in objects.
 * `transactions`: handlers that borrow objects of other partitions.
 * `inputs`, `sync`: the real-time path, from a player's input to state updates.
+* `states`: every group's replicas of the game-wide state.
 * `worlds`: zones and entities.
 * `scheduling`: periodic tasks, sweeps, and the order of timed work.
 * `background`: functions on threads, and durable jobs.

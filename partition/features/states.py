@@ -1,37 +1,45 @@
-"""Creates each world's `WorldState` object, and keeps a stored replica of it in every group.
+"""Creates the object of each `GameState`, and keeps a stored replica of it in every group.
 
 The object's group sends each change through the outbox, ahead of the handler's other effects. A message is
 addressed to a range of partitions, so a group that has split passes it on. The replicas are stored under a
 fixed ID, so a split copies them.
 
-Invariant: once a group has a replica, it always has one, and never replaces it by an older one.
+Until a group has its first replica, a world's state has its defaults there, and handlers that read a state of
+the game wait.
+
+Invariant: while a group declares a state, it never loses its replica, and never replaces it by an older one,
+or by one that its plugins cannot read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Any, ClassVar, Final, cast
+from typing import Any, ClassVar, Final
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
+from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import PARTITIONS, object_id
+from connserver.protocol.model import Message, unpack_trusted
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
-from connserver.protocol.records import replace
-from connserver.world import WorldState
+from connserver.protocol.records import field, replace
+from connserver.protocol.shared_changes import difference
 from partition.callbacks import policies
+from partition.callbacks.blocked import DataMissing
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.world_table import StateKind
-from partition.features.core import Core
-from partition.features.worlds.zone import Zone
+from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.system_objects import StoredRecord
+from partition.kernel.outbox import Outbox
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.signals import Signal
+from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.messages.world_operations import ReplicateState, StateReplica, StateWanted
 from partition.objects.kinds import Kind
-from partition.objects.stored_form import DamagedObject
 
 STATES_LOCAL: Final = 0xD_0000
 """The local ID of the record, in the group's first partition."""
@@ -41,131 +49,152 @@ RETRY_S: Final = 2.0
 
 ALL_PARTITIONS: Final = 0, PARTITIONS - 1
 
+GAME_PREFIX: Final = "game:"
+"""Begins the key of a replica that belongs to no world. Any other key is the name of a world."""
+
 _pack = reusable_packer()
 
 
 class StoredStates(StoredRecord):
-    """A group's replicas, by the name of the world."""
+    """A group's replicas, by key.
+
+    `published` has the packed fields that its clients have, by the name of the state. A new primary cannot
+    derive them from the replicas, because it may have other plugins.
+    """
 
     KIND: ClassVar[str] = "cs.world.states"
 
     replicas: dict[str, StateReplica]
+    published: dict[str, bytes] = field(default_factory=dict)
 
 
-class WorldStates:
-    """The states of all worlds as one group knows them."""
+class States:
+    """The states of the game and of its worlds, as one group knows them."""
 
-    def __init__(self, core: Core, zones: Mapping[str, Zone]) -> None:
-        self._shared: dict[str, dict[str, Any]] = {}
-        """The shared fields, by world."""
-        self._zones = zones
-        self._group = core.number
-        self._dispatcher = core.dispatcher
-        self._store = core.dispatcher.store
-        self._objects = core.objects
-        self._outbox = core.outbox
-        self._outcomes = core.outcomes
-        self._router = core.router
-        self._timers = core.timers
-        self._turn = core.turn
-        self._oid = object_id(core.first_partition, STATES_LOCAL)
+    def __init__(
+        self, group: int, objects: SystemObjects, outbox: Outbox, outcomes: Outcomes, router: CallRouter
+    ) -> None:
+        self.changed: Signal[[StateKind]] = Signal()
+        """A replica has arrived. An outcome may be half applied, so listeners must not run handlers."""
+        self.publishing: Signal[[bytes]] = Signal()
+        """All connected clients need this event."""
+        self.full_states: dict[str, bytes] = {}
+        """The events for a client that logs in or resumes, by the name of the state."""
+        self._group = group
+        self._dispatcher = outcomes.dispatcher
+        self._store = outcomes.dispatcher.store
+        self._objects = objects
+        self._outbox = outbox
+        self._outcomes = outcomes
+        self._router = router
+        self._turn = objects.turn
+        self._oid = object_id(router.groups.firsts[group], STATES_LOCAL)
         self._declared: dict[int, StateKind] = {}
-        self._replicas: dict[str, StateReplica] = {}
-        self._copies: dict[str, WorldState] = {}
+        self._stored = StoredStates({})
+        self._copies: dict[StateKind, Object] = {}
         self._postponed: dict[StateWanted, None] = {}
         """Not stored, because a new primary sends its states to all groups."""
-        self._retry_at = 0.0
-        core.router.handle(StateWanted, self._on_wanted)
-        core.router.handle(ReplicateState, self._distribute)
+        self._retry_at = self._overdue_at = 0.0
+        router.handle(StateWanted, self._on_wanted)
+        router.handle(ReplicateState, self._distribute)
 
     def load(self) -> None:
-        """Read the replicas, and refresh them, because `cs-cluster recover` can roll back either side."""
-        worlds = self._dispatcher.plugins.worlds.values()
-        self._declared = {world.state.oid: world.state for world in worlds if world.state is not None}
-        stored = self._objects.get(self._oid, StoredStates)
-        self._replicas = stored.replicas if stored is not None else {}
-        self._copies, self._shared = {}, {}
-        for oid, state in self._declared.items():
+        """Read the replicas, before a new primary or new plugins run any handler."""
+        self._declared = {state.oid: state for state in self._dispatcher.plugins.all_states}
+        self._stored = self._objects.get(self._oid, StoredStates) or StoredStates({})
+        self.full_states = {name: _full_state(name, data) for name, data in self._stored.published.items()}
+        self._copies, self._overdue_at = {}, self._turn.now + STALLED_LOAN_S
+        for state in self._declared.values():
             self._outcomes.image_listeners[state.kind.name] = lambda image: self._on_change(image.oid)
-            self._show(state)
+            replica = self._stored.replicas.get(_key(state))
+            if replica is not None or state.world:
+                with suppress(PluginLoadError):
+                    self._copies[state] = _new_copy(state, replica)
+
+    def refresh(self) -> None:
+        """Renew the replicas, because `cs-cluster recover` can roll back either side, and update clients."""
+        for oid, state in self._declared.items():
             if self._router.is_local(oid):
                 self._on_change(oid)
             else:
-                self._router.send(oid, StateWanted(oid, *self._router.groups.partitions(self._group)))
+                self._router.send(oid, _wanted(state, *self._router.groups.partitions(self._group)))
+            self._publish(state)
+        for key, replica in list(self._stored.replicas.items()):
+            if key.startswith(GAME_PREFIX) and replica.oid not in self._declared:
+                self._forget(replica)
 
-    # --- reading ---
+    def _forget(self, replica: StateReplica) -> None:
+        """Drop a removed state, whose replica would be outdated if the state returned."""
+        self._publish_fields(replica.key.removeprefix(GAME_PREFIX), {})
+        if not self._router.is_local(replica.oid):  # the object's group continues from its version
+            del self._stored.replicas[replica.key]
+            self._objects.put(self._oid, self._stored)
 
-    def read(self, world: str) -> WorldState:
-        """Return the read-only copy of a world's state. Raises PluginLoadError if it cannot be read."""
-        if world in self._copies:
-            return self._copies[world]
-        return self._new_copy(next(state for state in self._declared.values() if state.world == world))
+    # --- for handlers and clients ---
 
-    def _new_copy(self, state: StateKind) -> WorldState:
-        replica = self._replicas.get(state.world)
-        if replica is not None and replica.oid == state.oid:
-            copy = state.kind.load(Image(state.oid, state.kind.name, replica.schema, replica.data))
-        else:
-            copy = state.kind.make(state.oid, state.world, {})
-        copy.__class__ = state.read_only_class
-        return cast(WorldState, copy)
+    def read(self, state: StateKind) -> Object:
+        """Return the read-only copy. Raises DataMissing, or PluginLoadError if it stays unreadable."""
+        if state in self._copies:
+            return self._copies[state]
+        replica, is_overdue = self._stored.replicas.get(_key(state)), self._turn.now >= self._overdue_at
+        if state.world or (replica is not None and is_overdue):
+            return _new_copy(state, replica)
+        problem = f"the state {state.name} has not arrived from group {self._router.groups.of(state.oid)} yet"
+        raise DataMissing(state.oid, is_overdue=is_overdue, problem=problem)
 
-    def _show(self, state: StateKind) -> None:
-        # During a reload, a replica can have a newer schema. The former copy stays until this group switches.
-        with suppress(PluginLoadError):
-            copy = self._copies[state.world] = self._new_copy(state)
-            self._shared[state.world] = _shared_fields(copy, state.kind)
-            for zone in self._zones.values():
-                if zone.world.name == state.world:
-                    self.show_in(zone)
+    def shared(self, state: StateKind) -> dict[str, Any] | None:
+        """Return the shared fields, or None if there is no copy."""
+        return shared_fields(self._copies[state], state.kind) if state in self._copies else None
 
-    def show_in(self, zone: Zone) -> None:
-        """Pack what a zone's players see: the shared fields of the world's state and of their instance's."""
-        shared, instance = self._shared.get(zone.world.name), zone.world.instance_at(zone.region.place)
-        if instance is not None and instance.kind.shared:
-            oid = instance.id_of(zone.name)
-            live = self.read_instance(oid) or instance.kind.make(oid, "", {})
-            shared = (shared or {}) | _shared_fields(live, instance.kind)
-        zone.state = b"" if shared is None else _pack(shared)
+    def _publish(self, state: StateKind) -> None:
+        if not state.world and (fields := self.shared(state)) is not None:
+            self._publish_fields(state.name, fields)
 
-    def read_instance(self, oid: int) -> Object | None:
-        """Return the state of an instance, or None if there is none that the attached plugins can read."""
-        with suppress(PluginLoadError, DamagedObject):
-            return self._store.live(oid)
-        return None
+    def _publish_fields(self, name: str, fields: dict[str, Any]) -> None:
+        former, packed = self._stored.published.get(name), _pack(fields)
+        change = difference(unpack_trusted(former) if former else {}, unpack_trusted(packed))
+        if change:
+            self._stored.published[name] = packed
+            self._objects.put(self._oid, self._stored)
+            self.full_states[name] = _full_state(name, packed)
+            self.publishing.emit(_event(name, change) if former else self.full_states[name])
 
     # --- in the object's group ---
 
     def _on_change(self, oid: int) -> None:
         if oid in self._declared and oid in self._store:
-            self._on_wanted(StateWanted(oid, *ALL_PARTITIONS))
+            self._on_wanted(_wanted(self._declared[oid], *ALL_PARTITIONS))
         elif oid in self._declared:
             # Later, so that `on_start` has a time limit and a crash guard of its own.
-            self._router.send_later(oid, StateWanted(oid, *ALL_PARTITIONS))
+            self._router.send_later(oid, _wanted(self._declared[oid], *ALL_PARTITIONS))
 
     def _on_wanted(self, wanted: StateWanted) -> None:
         state, image = self._declared.get(wanted.oid), self._store.image(wanted.oid)
-        if state is None:
-            return  # this group sends it when it has the plugin too
-        if image is None or image.data is None:
-            self._start(state)
-            return
-        former = self._replicas.get(state.world)
-        # The time keeps it above the versions that a recovery of this group has undone.
-        version = max(former.version + 1 if former else 0, int(self._turn.world_time * 1000))
-        replica = StateReplica(state.world, state.oid, version, image.schema, image.data)
-        self._distribute(ReplicateState(replica, wanted.first, wanted.last))
+        schema, data = (image.schema, image.data) if image is not None and image.data else (0, b"")
+        if state is not None and not data and self._start(state):
+            return  # `_on_change` has sent it
+        # Handlers that wait get an answer even if `on_start` fails, or only a canary has the plugin.
+        key = _key(state) if state is not None and data else wanted.awaited
+        if key:
+            former = self._stored.replicas.get(key)
+            # The time keeps it above the versions that a recovery of this group has undone.
+            version = max(former.version + 1 if former else 0, int(self._turn.world_time * 1000))
+            replica = StateReplica(key, wanted.oid, version, schema, data)
+            self._distribute(ReplicateState(replica, wanted.first, wanted.last))
 
-    def _start(self, state: StateKind) -> None:
+    def _start(self, state: StateKind) -> bool:
+        """Create the object, and return whether that has succeeded."""
         if self._router.quarantined is not None:
-            return
-        self._timers.take(state.oid)  # those of a deleted predecessor
+            return False
+        self._outcomes.timers.take(state.oid)  # those of a deleted predecessor
+        self._copies.setdefault(state, _new_copy(state, None))  # `on_start` must not wait for itself
         outcome = self._outcomes.executor.execute_now(
-            Invocation(policies.SETUP, state.on_start, state.oid, SYSTEM_CALLER, {}, named=state.world)
+            Invocation(policies.SETUP, state.on_start, state.oid, SYSTEM_CALLER, {}, named=state.name)
         )
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None:
             self._postpone(StateWanted(state.oid, *ALL_PARTITIONS))
+        return state.oid in self._store
 
     def _postpone(self, wanted: StateWanted) -> None:
         if not self._postponed:
@@ -187,26 +216,61 @@ class WorldStates:
 
     def _distribute(self, message: ReplicateState) -> None:
         replica, groups = message.replica, self._router.groups
+        own = self._declared.get(replica.oid) if self._router.is_local(replica.oid) else None
         self._keep(replica)
         for group in groups:
             low, high = groups.partitions(group)
             first, last = max(low, message.first), min(high, message.last)
             if group == self._group or first > last:
                 continue
-            if self._router.is_local(replica.oid) and self._outbox.is_stalled(group):
-                self._postpone(StateWanted(replica.oid, first, last))  # or its outbox would keep growing
+            if own is not None and self._outbox.is_stalled(group):
+                self._postpone(_wanted(own, first, last))  # or its outbox would keep growing
             else:
                 self._router.send(object_id(first, 0), replace(message, first=first, last=last))
 
     def _keep(self, replica: StateReplica) -> None:
-        former = self._replicas.get(replica.world)
+        former, state = self._stored.replicas.get(replica.key), self._declared.get(replica.oid)
         # After a split, a direct message can overtake an earlier one that the former group passes on.
-        if former is None or former.version < replica.version:
-            self._replicas[replica.world] = replica
-            self._objects.put(self._oid, StoredStates(self._replicas))
-            if replica.oid in self._declared:
-                self._show(self._declared[replica.oid])
+        if former is not None and former.version >= replica.version:
+            return
+        if state is not None:
+            try:
+                self._copies[state] = _new_copy(state, replica)
+            except PluginLoadError:
+                if former is not None:
+                    return  # newer plugins have written it; this group asks again when it has them too
+            self._publish(state)
+            self.changed.emit(state)
+            self._outcomes.executor.postponed.wake(state.oid)
+        self._stored.replicas[replica.key] = replica
+        self._objects.put(self._oid, self._stored)
 
 
-def _shared_fields(live: Object, kind: Kind) -> dict[str, Any]:
+def _key(state: StateKind) -> str:
+    return state.world or GAME_PREFIX + state.name
+
+
+def _wanted(state: StateKind, first: int, last: int) -> StateWanted:
+    return StateWanted(state.oid, first, last, "" if state.world else _key(state))
+
+
+def _new_copy(state: StateKind, replica: StateReplica | None) -> Object:
+    if replica is not None and replica.oid == state.oid and replica.data:
+        copy = state.kind.load(Image(state.oid, state.kind.name, replica.schema, replica.data))
+    else:
+        copy = state.kind.make(state.oid, state.name, {})
+    copy.__class__ = state.read_only_class
+    return copy
+
+
+def _event(name: str, change: Message) -> bytes:
+    return _pack({"msg": "session.state", "state": name, **change})
+
+
+def _full_state(name: str, packed: bytes) -> bytes:
+    return _event(name, {"set": unpack_trusted(packed), "all": True})
+
+
+def shared_fields(live: Object, kind: Kind) -> dict[str, Any]:
+    """Return the shared fields of an object, in their plain form."""
     return {field.name: live.__dict__[field.name] for field in kind.shared}

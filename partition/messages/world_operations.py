@@ -271,9 +271,9 @@ class StartFlight(Operation, tag="zone.flight"):
 
 
 class StateReplica(Record):
-    """The image of a world's `WorldState`. A later one has a higher `version`."""
+    """The image of a `GameState`, with empty `data` if it is missing. A later one has a higher `version`."""
 
-    world: str
+    key: str = field(name="world")
     oid: int
     version: int
     schema: int
@@ -281,11 +281,15 @@ class StateReplica(Record):
 
 
 class StateWanted(Operation, tag="world.state.wanted"):
-    """Creates the `WorldState` `oid` if it is missing, and sends it to the partitions `first` to `last`."""
+    """Creates the `GameState` `oid` if it is missing, and sends it to the partitions `first` to `last`.
+
+    `awaited` is the key of the replica if handlers wait for it, in which case there is always an answer.
+    """
 
     oid: int
     first: int
     last: int
+    awaited: str = ""
 
 
 class ReplicateState(Operation, tag="world.state"):

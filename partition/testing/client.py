@@ -61,6 +61,7 @@ class Client:
         self.received: list[Message] = []
         self._shared: dict[str, Message] = {}
         """Room → what the client has of its state; "" for the user's own."""
+        self._states: dict[str, Message] = {}
         self._inputs: dict[str, int] = {}
         self._acks: dict[str, int] = {}
         self._worlds: dict[str, WorldView] = {}
@@ -168,6 +169,10 @@ class Client:
         """
         return deepcopy(self._shared[room])
 
+    def game_state(self, name: str) -> dict[str, Any]:
+        """Return this client's copy of the shared fields of a `GameState`, or raise `KeyError`."""
+        return deepcopy(self._states[name])
+
     # --- for the cluster ---
 
     def _receive(self, kind: OutputKind, message: Message) -> None:
@@ -207,6 +212,11 @@ class Client:
                 if message.get("all"):
                     self._shared[room] = {}
                 apply(self._shared.setdefault(room, {}), deepcopy(message))
+            elif message["msg"] == "session.state" and n is None:
+                name = str(message["state"])
+                if message.get("all"):
+                    self._states[name] = {}
+                apply(self._states[name], deepcopy(message))
             self._seen(message.get("room"), message.get("seq"))
             self.received.append(message)
 
@@ -218,7 +228,7 @@ class Client:
     def _checkpoint(self) -> dict[str, Any]:
         """A copy of the client's state, for `_restore`."""
         state = {
-            name: pack(value) if name == "_shared" else copy(value)
+            name: pack(value) if name in ("_shared", "_states") else copy(value)
             for name, value in self.__dict__.items()
             if name not in ("_cluster", "user", "oid")
         }
@@ -228,7 +238,7 @@ class Client:
         """Return to the state of a `_checkpoint`."""
         self.__dict__.update(
             {
-                name: unpack_trusted(value) if name == "_shared" else copy(value)
+                name: unpack_trusted(value) if name in ("_shared", "_states") else copy(value)
                 for name, value in checkpoint.items()
                 if name != "views"
             }

@@ -142,7 +142,7 @@ class Cluster:
         self.groups: list[Group] = []
         for number in range(partitions):
             self.groups.append(self._start(number, TrackingStore()))
-        if any(world.state for world in self.plugins.worlds.values()):
+        if self.plugins.all_states:
             self.settle()  # runs their `on_start`
 
     def _deploy(self, plugins: Deployment | PluginTable) -> None:

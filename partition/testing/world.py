@@ -28,7 +28,7 @@ from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.plugin.imports.hooks import PREFIX
 from connserver.plugin.providers import Provider
 from connserver.protocol.elevations import elevated, elevation_of
-from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
+from connserver.protocol.ids import format_oid, is_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
@@ -456,7 +456,7 @@ class TestWorld:
         """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing.
 
         An entity also has `x`, `y`, `map` and `instance`, and `elevation` on a map with floors. A `Client`
-        stands for its user object, and a `WorldView` for its avatar.
+        stands for its user object, and a `WorldView` for its avatar. A named object can be `"KIND:NAME"`.
         """
         oid = self._stored_id(target)
         live = self._cluster.store(oid).live(oid)
@@ -477,6 +477,9 @@ class TestWorld:
         return imported_class(cls) or self._classes.setdefault(key, cls)
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
+        if isinstance(target, str) and ":" in target and not is_oid(target):
+            kind, _, name = target.partition(":")
+            return named_id(self._kind(kind), name)
         return entities.stored_id(self._cluster, _oid(target))
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:

@@ -212,6 +212,7 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
         }
+        | {state.kind.plugin: f"kind {state.name} is game-wide state" for state in table.states.values()}
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds

@@ -1,4 +1,4 @@
-"""Syncs the shared fields of a user's object to that user's clients."""
+"""Syncs the shared fields of a user's object to its clients, and those of the game's states to all."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.states import States
 from partition.features.sync.room_states import shared_form
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Binding
@@ -21,7 +22,10 @@ from partition.objects.shared_change import SharedChange, shared_state
 class UserStates:
     """Sends the shared fields of a group's users."""
 
-    def __init__(self, sessions: SessionRegistry, dispatcher: Dispatcher, turn: TurnBuilder) -> None:
+    def __init__(
+        self, sessions: SessionRegistry, states: States, dispatcher: Dispatcher, turn: TurnBuilder
+    ) -> None:
+        self._states = states
         self._sessions = sessions
         self._dispatcher = dispatcher
         self._turn = turn
@@ -44,6 +48,10 @@ class UserStates:
         if difference:
             self._send(sessions, {"msg": "session.shared", **difference})
 
+    def broadcast(self, events: Iterable[bytes]) -> None:
+        """Send events to all connected clients."""
+        self._output(self._sessions.all(), events)
+
     def hold_changes(self, binding: Binding) -> None:
         """Send nothing to a connection until `send_own`, so that no change overtakes the full state."""
         self._newcomer = binding
@@ -51,6 +59,8 @@ class UserStates:
     def send_own(self, session: Session) -> None:
         """Send the full state to a client that has logged in or resumed."""
         self._newcomer = None
+        if self._states.full_states:
+            self._output([session], self._states.full_states.values())
         if self._dispatcher.plugins.kind_of_user().shared:
             self._send_full_state(session.user, [session])
 
@@ -66,6 +76,16 @@ class UserStates:
             pass  # each callback on the object fails with an incident that has the reason
         state = shared_state(self._dispatcher.plugins.kind_of_user(), store.image(user))
         self._send(sessions, {"msg": "session.shared", "set": state, "all": True})
+
+    def _output(self, sessions: Iterable[Session], events: Iterable[bytes]) -> None:
+        """Send each gateway one copy of each event."""
+        by_gateway: dict[int, list[int]] = {}
+        for session in sessions:
+            if session.binding is not None and session.binding != self._newcomer:
+                by_gateway.setdefault(session.binding[0], []).append(session.binding[1])
+        for event in events:
+            for gateway, connections in by_gateway.items():
+                self._turn.output(gateway, connections, OutputKind.EVENT, event)
 
     def _send(self, sessions: Iterable[Session], message: Message) -> None:
         body = pack(message)

@@ -67,6 +67,8 @@ class SharedState:
         """What has changed since the last output, by object."""
         self._newcomers: list[_Newcomer] = []
         """The newcomers since the last output."""
+        self._broadcasts: list[bytes] = []
+        """The changes of the game's states since the last output."""
         self._outdated: dict[int, None] = {}
         """The objects of rooms and users whose clients still have the state that older plugins shared."""
         self._send_all = self._send  # `postpone` requires the same function each time
@@ -80,6 +82,11 @@ class SharedState:
         for change in changes:
             self._changes.setdefault(change.image.oid, []).append(change)
         self._turn.postpone(self._send_all, 0)
+
+    def broadcast(self, event: bytes) -> None:
+        """Buffer an event for all connected clients."""
+        self._broadcasts.append(event)
+        self._turn.postpone(self._send_all, len(event))
 
     def send_initial_state(
         self,
@@ -99,6 +106,9 @@ class SharedState:
         self._turn.postpone(self._send_all, size + sum(map(len, events)))
 
     def _send(self) -> None:
+        if self._broadcasts:
+            events, self._broadcasts = self._broadcasts, []
+            self.user_states.broadcast(events)
         changes, self._changes = self._changes, {}
         newcomers, self._newcomers = self._newcomers, []
         needs_state = {

@@ -22,11 +22,12 @@ class StateSync:
         self.views = Views(core.sessions, rooms, outcomes, router)
         self.followed_fields = FollowedFields(rooms, core.dispatcher, turn)
         self.room_states = RoomStates(rooms, core.dispatcher, turn)
-        self.user_states = UserStates(core.sessions, core.dispatcher, turn)
+        self.user_states = UserStates(core.sessions, core.states, core.dispatcher, turn)
         self.initial_state_rates = InitialStateRates(router, turn, core.host.uncommitted_bytes)
         self.shared = SharedState(
             outcomes, self.room_states, self.user_states, self.initial_state_rates, turn
         )
+        core.states.publishing.connect(self.shared.broadcast)
         self.tick_updates = TickUpdates(self.room_states, turn)
         self.publishing = Publishing(
             self.room_values,

@@ -66,7 +66,6 @@ class WorldServices:
         self.zones.clear()
         self.ticks.clear()
         self.inputs.clear()
-        self.zones.states.load()
         self.instances.load()
         self.zones.terrains.blockers.load()
         for name in self.zones.with_arrivals.load():

@@ -14,7 +14,7 @@ from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import ElevatedRoute, Route, read_route
-from connserver.world import Avatar, Entity, WorldState
+from connserver.world import Avatar, Entity
 from connserver.world.floors import nearest_in_space
 from connserver.world.intents import WALK
 from connserver.world.places import split_place
@@ -22,7 +22,6 @@ from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
 from partition.features.core import Core
-from partition.features.states import WorldStates
 from partition.features.worlds.arrivals import ZonesWithArrivals
 from partition.features.worlds.crossings import Crossing, find_crossings
 from partition.features.worlds.entries import NOWHERE, Entry, Player
@@ -32,6 +31,7 @@ from partition.features.worlds.records import StoredPlayer, locator_id, ownershi
 from partition.features.worlds.terrain.obstacles import Obstacles
 from partition.features.worlds.terrain.terrains import Terrains
 from partition.features.worlds.zone import ROUNDING_TILES, Zone
+from partition.features.worlds.zone_states import ZoneStates
 from partition.kernel.scans import Scan
 from partition.kernel.signals import Signal
 from partition.objects.stored_form import DamagedObject
@@ -53,7 +53,7 @@ class ZoneRegistry:
         self.terrains = Terrains(core)
         self.tracker_changed: Signal[[Zone, Player]] = Signal()
         """A player who tracks entities has arrived or connected, or tracks other entities now."""
-        self.states = WorldStates(core, self.loaded)
+        self.states = ZoneStates(core, self.loaded)
         self.obstacles = Obstacles(core, self)
         self._core = core
         self._dispatcher = core.dispatcher
@@ -330,10 +330,6 @@ class ZoneRegistry:
         if entry is None or entry.cell == NOWHERE or key == entity.entity_id or entry.kind.flight:
             return None
         return entry.read_only_copy(entity.place, now)
-
-    def world_state(self, world: str) -> WorldState:
-        """See `World.state`."""
-        return self.states.read(world)
 
     def instances_of(self, world: str, user: int) -> dict[str, bool]:
         """Return the zones that are deleted with a user of this group, and whether it is their owner."""

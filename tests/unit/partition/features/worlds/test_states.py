@@ -102,6 +102,10 @@ def play(partitions=2, **options):
     return game, world, sorted(views, key=lambda view: world.group_of(view) == world.group_of(game.sky))
 
 
+def lives_in(group):
+    return group.states.read(group.plugins.worlds["siege"].state).lives
+
+
 def lives_seen(world, views):
     """What the avatars read in their zones. Inputs need no message between groups."""
     for view in views:
@@ -156,7 +160,7 @@ def test_groups_restart_and_split_with_the_value_while_no_other_group_answers():
         world._cluster.split(world.group_of(views[0]))
         assert lives_seen(world, views) == {7}
         world.restart(1)
-        assert [group.worlds.zones.world_state("siege").lives for group in world._cluster.groups] == [7] * 3
+        assert [lives_in(group) for group in world._cluster.groups] == [7] * 3
 
 
 def test_a_change_reaches_a_group_of_which_the_owner_has_not_heard():
@@ -174,7 +178,7 @@ def test_a_change_reaches_a_group_of_which_the_owner_has_not_heard():
 def test_a_replica_that_was_overtaken_is_ignored():
     game, world, views = play()
     group = world._cluster.groups[world.group_of(views[0])]
-    older = group.worlds.zones.states._replicas["siege"]
+    older = group.states._stored.replicas["siege"]
     world.put(game.sky, lives=7)
     group.router.execute(ReplicateState(older, group.first_partition, group.first_partition), None)
     assert lives_seen(world, views) == {7}
@@ -190,7 +194,7 @@ def test_changes_do_not_pile_up_for_a_group_that_is_down():
             world.advance(1)
         assert len(world._cluster.groups[owner].outbox.unconfirmed()) <= 4
     world.advance(RETRY_S)
-    assert world._cluster.groups[1 - owner].worlds.zones.world_state("siege").lives == 14
+    assert lives_in(world._cluster.groups[1 - owner]) == 14
 
 
 def test_a_group_keeps_its_copy_until_it_can_read_a_newer_schema():

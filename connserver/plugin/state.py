@@ -1,0 +1,34 @@
+"""`GameState`, an object that all handlers and clients can read."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from connserver.protocol.objects import Object
+
+if TYPE_CHECKING:
+    from connserver.plugin.context import Context
+
+
+class GameState(Object):
+    """The base class of game-wide state, such as events, prices and switches. Apply `@plugin.state`.
+
+    The server creates one object of the kind. Every handler reads it with `Context.state`, and all clients
+    receive its `shared` fields. Any method with the signature `(self, ctx, …)` can be the target of a timer,
+    `ctx.call` or `then`. See [Game state](state.md).
+
+    Example:
+
+        from connserver import GameState, shared
+
+        @plugin.state("live")
+        class Live(GameState):
+            pack_price: int = shared(100)
+
+        @plugin.method("shop.quote")
+        def quote(ctx: Context, me: Object, packs: int) -> int:
+            return packs * ctx.state(Live).pack_price
+    """
+
+    def on_start(self, ctx: Context) -> None:
+        """Called once, in the transaction that creates the object. Set its first timers here."""
