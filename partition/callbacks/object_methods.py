@@ -22,13 +22,14 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject
 from connserver.plugin.source_lines import source_of
+from connserver.plugin.state import GameState
 from connserver.protocol.annotations import Primitive
 from connserver.protocol.ids import is_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
 from connserver.protocol.names import is_displayable
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
-from connserver.world import Avatar, Entity, Instance, WorldState
+from connserver.world import Avatar, Entity, Instance
 from partition.callbacks.arguments import NAME_ARGUMENT, Parameter, Signature, argument
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Call
@@ -37,7 +38,7 @@ from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.signatures import read_room_signature, read_signature
-from partition.callbacks.world_assembly import _calling
+from partition.callbacks.class_methods import calling
 from partition.objects.kinds import Kind
 
 CALLER: Final = "caller"
@@ -107,7 +108,7 @@ class _ObjectMethod:
             name=f"{plugin.name}.{self._kinds[0].name}.{self._attribute}",
             plugin=plugin.name,
             version=plugin.version,
-            function=_calling(self._attribute),
+            function=calling(self._attribute),
             unbound=self._function,
             attribute=self._attribute,
             source=self._source,
@@ -168,7 +169,7 @@ class _ObjectMethod:
             self._refuse(f"annotate `{CALLER}` with the class of users or of an avatar, or use ctx.user")
         if declared.create:
             is_users = cls is table.kind_of_user().cls
-            if is_users or len(self._kinds) > 1 or issubclass(cls, Entity | WorldState | Instance):
+            if is_users or len(self._kinds) > 1 or issubclass(cls, Entity | GameState | Instance):
                 self._refuse("create=True is for one kind of named objects, not users, entities or states")
             require_defaults(self._kinds[0], self._source, f"{declared.name} creates a {cls.__name__}")
 
@@ -205,10 +206,9 @@ class _ObjectMethod:
         target, cls, table = self._declared.target, self._cls, self._table
         if callable(target):
             return self._computed_target(target)
-        states = {world.state.kind.cls: world.state for world in table.worlds.values() if world.state}
-        if not target and cls in states:
-            state = Ref[Any](states[cls].oid)
-            return _Target(lambda *_: state)
+        states = [Ref[Any](state.oid) for state in table.all_states if state.kind.cls is cls]
+        if not target and len(states) == 1:  # several worlds can share a class
+            return _Target(lambda *_: states[0])
         if not target and cls in table.kinds.by_class:
             target = table.renamed_kinds.current(table.kinds.of_class(cls).name).replace("-", "_")
         if not is_name(target) or target in (*RESERVED, CALLER, NAME_ARGUMENT, *self._parameters):

@@ -135,6 +135,21 @@ def test_avatars_call_the_methods_that_entities_declare_inherit_or_override():
     world.check()
 
 
+def test_a_method_of_the_games_state_needs_no_target():
+    world, ann = start("""
+        @plugin.state("live")
+        class Live(GameState):
+            pot: int = shared(0)
+
+            @method("live.pay")
+            def pay(self, ctx, caller: Player) -> None:
+                self.pot, caller.gold = caller.gold, 0
+    """)
+    assert ann.call("live.pay")["status"] == 0
+    world.advance(1)
+    assert (ann.game_state("live"), ann.shared()) == ({"pot": 100}, {"gold": 0})
+
+
 def test_the_example_of_the_reference_runs():
     own_clan = SOURCE[SOURCE.index('@plugin.kind("clan")') :]
     world, _ = start("", (own_clan, python_blocks("reference/objects.md")[0]))
@@ -344,7 +359,8 @@ class Pact:
     shares: dict[Ref[Clan], int]
 
 @plugin.method("game.echo")
-def echo(ctx, me, clans: list[Clan] = [], pact: Pact | None = None, any: Ref | None = None, text: Ref | str = ""):
+def echo(ctx, me, clans: list[Clan] = [], pact: Pact | None = None,
+         any: Ref | None = None, text: Ref | str = ""):
     return {"clans": clans, "pact": pact, "any": any, "text": text}
 
 @plugin.method("game.poke")
