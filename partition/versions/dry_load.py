@@ -214,6 +214,7 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         }
         | {name: f"{method} is a method of a kind" for name, method in table.with_object_methods.items()}
         | {state.kind.plugin: f"kind {state.name} is game-wide state" for state in table.states.values()}
+        | {gate.plugin: f"{gate.name} is a gate" for gate in table.gates}
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds
