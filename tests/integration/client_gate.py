@@ -19,9 +19,12 @@ from connserver import Context, GameState, Refused, shared
 
 @plugin.state("live")
 class Live(GameState):
-    news: str = shared("welcome")
+    news: str = shared("")
     closed: str = ""
     min_build: int = 1
+
+    def on_start(self, ctx: Context) -> None:
+        self.news = "welcome"
 
 @plugin.gate
 def gate(ctx: Context) -> None:
