@@ -36,9 +36,10 @@ class KindCount(AdminRecord):
 
 
 class KindCounts(AdminRecord):
-    """The kinds that have objects, sorted by name."""
+    """The kinds that have objects, sorted by name, and the states as KIND:NAME."""
 
     kinds: list[KindCount]
+    states: list[str]
 
 
 def parse_object(text: str) -> tuple[int, str]:
@@ -64,10 +65,13 @@ def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
 def count_kinds(admin: Admin) -> KindCounts:
     """Count the objects of each kind, in the groups that answer."""
     counts: Counter[str] = Counter()
+    states: set[str] = set()
     for group in admin.groups:
         with suppress(ClusterError):
             counts.update(admin.call(GetWorkerUsage(group=group)).kinds)
-    return KindCounts([KindCount(kind, count) for kind, count in sorted(counts.items())])
+            if details := admin.call(ListKinds(group=group)).details:
+                states.update(details.states)
+    return KindCounts([KindCount(kind, count) for kind, count in sorted(counts.items())], sorted(states))
 
 
 @operation("object.get", VIEWER, Effect.READS)

@@ -195,6 +195,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         declared={kind: list(names) for kind, names in masking.declared.items()},
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
+        states=[f"{table.renamed_kinds.current(each.kind.name)}:{each.name}" for each in table.all_states],
         follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
         has_undo_transactions=group.dispatcher.level >= FeatureLevel.RETRIES,
         instance_kinds=[

@@ -186,6 +186,8 @@ class KindDetails(AdminRecord):
     """Their stored names, by the kind of their chunks."""
     renamed: dict[str, str] = fallback({})
     """The stored name of each kind that was renamed."""
+    states: list[str] = fallback([])
+    """The states of the game and of its worlds, as KIND:NAME."""
 
 
 class DeclaredKinds(AdminRecord):

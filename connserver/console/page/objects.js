@@ -18,13 +18,15 @@ const rowOf = ({ oid, kind, name, fields }) => ({
 });
 
 const Kinds = ({ kind }) => html`
-  <${Answer} operation="kind.list">${({ kinds }) => html`
+  <${Answer} operation="kind.list">${({ kinds, states }) => html`
     <label>Kind
       <select value=${kind} onChange=${({ target }) => setQuery({ kind: target.value })}>
         <option value="">all kinds</option>
         ${kinds.map((row) => html`<option key=${row.kind} value=${row.kind}>${row.kind} (${count(row.objects, "object")})</option>`)}
       </select>
-    </label>`}<//>`;
+    </label>
+    ${states.length > 0 && html`<p class="facts"><span>Game state</span>
+      ${states.map((name) => html`<a key=${name} href=${to(["objects", name])}>${name}</a>`)}</p>`}`}<//>`;
 
 const Create = () => {
   const ask = {

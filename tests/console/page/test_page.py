@@ -286,6 +286,14 @@ def test_a_sensitive_field_cannot_be_edited(tab: Tab, console: CannedConsole) ->
     assert tab.run("!t.find('Edit title')")
 
 
+def test_the_objects_page_links_to_the_games_state(tab: Tab, console: CannedConsole) -> None:
+    go(tab, "#/objects")
+    tab.sees("Game state")
+    tab.press("live:live")
+    tab.sees("Call method…")
+    assert ("object.get", {"oid": "live:live"}) in console.calls
+
+
 def test_deleting_names_the_object(tab: Tab, console: CannedConsole) -> None:
     go(tab, f"#/objects/{ANN}")
     tab.press("Delete…")
