@@ -31,6 +31,7 @@ from connserver.world import Entity, Instance
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.callbacks.exports import add_export_methods
+from partition.callbacks.gate_assembly import gate_method
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import (
     add_kind,
@@ -43,6 +44,8 @@ from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.migration_assembly import apply_type_migrations
 from partition.callbacks.mistakes import report_mistakes, warn_of_missing_guards
+from partition.callbacks.named_references import accept_names
+from partition.callbacks.object_methods import add_object_methods
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
@@ -124,10 +127,13 @@ def _build(
             add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
+    for plugin in listed:
+        add_object_methods(plugin, table, is_running=plugin.name in running)
     _check_visible(table, kinds)
     check_borrowing(table)
     warn_of_missing_guards(table)
     apply_renames(listed, table)
+    accept_names(table)
     table.name_calls()
     for plugin in listed:
         for tick in plugin.periodic_tasks:
@@ -183,6 +189,7 @@ class _Callbacks:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
             checker = replace(checker, function=as_check(guard.function, IN_GUARD))
             self._table.guards.setdefault(guard.topic, []).append(checker)
+        self._table.gates += [gate_method(gate, self._plugin) for gate in self._plugin.gates]
         for background in self._plugin.backgrounds:
             self._add_background(background)
         known = {name for kind in self._plugin.kinds for name in names_in_migrations(self._plugin, kind)}
@@ -213,6 +220,7 @@ class _Callbacks:
             roles=declared.roles,
             rate_hz=declared.rate_hz,
             guard=declared.guard,
+            gated=declared.gated,
             payment=declared.payment,
         )
 
@@ -278,7 +286,7 @@ class _Callbacks:
         if other is not None:
             declared.source.refuse(
                 f"{declared.name}: only one attached plugin can have a @plugin.login callback, and plugin "
-                f"{other.plugin} has {other.name}"
+                f"{other.plugin} has {other.name}; to add a condition, use @plugin.gate or @plugin.admit"
             )
         self._table.login = self._about_user(
             declared, login_function(declared.function, declared.name), "a login callback"

@@ -62,13 +62,21 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     room: str = ""
     fast: bool = False
     guard: str = ""
+    gated: bool = True
     payment: bool | Literal["refund"] = False
     step_hz: float = 0.0
     after_commit: bool = False
     unbound: Callable[..., Any] | None = None
-    """For a room: the class's own function, which takes `self` before `ctx`."""
+    """For a room or an object method: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """For an entity: the name of the method that `function` calls."""
+    callee: Method | None = None
+    """For a forwarder: the method that it calls; see `partition.callbacks.object_methods`."""
+
+    @property
+    def is_gated(self) -> bool:
+        """Whether gates can refuse it. They cannot refuse what a player has already paid for."""
+        return self.gated and not self.payment
 
     @property
     def is_built_in(self) -> bool:
@@ -298,6 +306,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     deletions: list[Method] = field(default_factory=list)
     exports: list[Method] = field(default_factory=list)
     guards: dict[str, list[Method]] = field(default_factory=dict)
+    gates: list[Method] = field(default_factory=list)
     admissions: list[Method] = field(default_factory=list)
     https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
     providers: list[Provider] = field(default_factory=list)
@@ -313,6 +322,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename, which the previous release cannot load."""
+    with_object_methods: dict[str, str] = field(default_factory=dict)
+    """By plugin, a `@method` outside rooms and avatars, which release 0.6.0 ignores or refuses."""
     former_forms: dict[str, FormerForms] = field(default_factory=dict)
     """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))

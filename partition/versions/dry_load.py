@@ -212,7 +212,9 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
         }
+        | {name: f"{method} is a method of a kind" for name, method in table.with_object_methods.items()}
         | {state.kind.plugin: f"kind {state.name} is game-wide state" for state in table.states.values()}
+        | {gate.plugin: f"{gate.name} is a gate" for gate in table.gates}
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds
