@@ -10,17 +10,19 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
 from random import Random
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
-from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 
+if TYPE_CHECKING:
+    from connserver.plugin.state import GameState
+
 K = TypeVar("K", bound=Object)
-G = TypeVar("G", bound=GameState)
+G = TypeVar("G", bound="GameState")
 
 Target = Object | Ref[Object] | str | int
 """Identifies an object: the object itself, a `Ref`, or its ID as an integer or 16 hex digits."""

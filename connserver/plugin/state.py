@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from connserver.plugin.context import Context
 from connserver.protocol.objects import Object
-
-if TYPE_CHECKING:
-    from connserver.plugin.context import Context
 
 
 class GameState(Object):
