@@ -58,6 +58,7 @@ class DataMissing(Blocked):
 
     def __init__(self, oid: int = 0, *, is_overdue: bool = False, problem: str = NOT_LOADED) -> None:
         super().__init__(oid, problem, 100)
+        self.problem = problem
         self.is_overdue = is_overdue
 
 

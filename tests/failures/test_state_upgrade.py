@@ -30,7 +30,9 @@ def test_states_work_during_and_after_an_upgrade(tmp_path: Path) -> None:
         for number, node in enumerate(cluster.nodes.values(), 2):
             node.python = sys.executable
             upgrade(node, {})
-            wait_for("a primary of each release", lambda: {*cluster.primaries().values()} == {"n1", "n2"}, 120)
+            wait_for(
+                "a primary of each release", lambda: {*cluster.primaries().values()} == {"n1", "n2"}, 120
+            )
             test_world_state.play(worlds, number)
         plugin_folder(game, "game", test_world_state.GAME + test_game_state.GAME, "1.1")
         assert "upgrade --finish" in node.run("plugin", "reload", "game").stderr

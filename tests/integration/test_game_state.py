@@ -43,11 +43,15 @@ def test_edits_reach_all_handlers_and_clients(tmp_path: Path) -> None:
     game = plugin_folder(tmp_path, "game", GAME)
     with new_cluster(nodes=1, groups=2, plugins=[game], more=PATIENT) as cluster, ExitStack() as stack:
         address = "{}:{}".format(*cluster.up().gateways[0])
-        clients = [stack.enter_context(SyncClient(address, user=name)) for name in names_in_groups("user", "p", 4)]
+        clients = [
+            stack.enter_context(SyncClient(address, user=name)) for name in names_in_groups("user", "p", 4)
+        ]
         expect(price=1)
         page = Page(cluster)
         (state,) = page.call("kind.list")["states"]
-        page.call("object.put", oid=page.call("object.get", oid=state)["oid"], kind="live", fields={"price": 2})
+        page.call(
+            "object.put", oid=page.call("object.get", oid=state)["oid"], kind="live", fields={"price": 2}
+        )
         expect(price=2)
         for group in (0, 1):
             cluster.kill_primary(group)

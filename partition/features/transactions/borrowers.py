@@ -17,7 +17,7 @@ from connserver.world import Entity
 from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks import policies
 from partition.callbacks.arguments import NAME_ARGUMENT
-from partition.callbacks.blocked import MustBorrow
+from partition.callbacks.blocked import DataMissing, MustBorrow
 from partition.callbacks.borrowing import Borrowed, wanted_objects
 from partition.callbacks.effects import Call, Outcome
 from partition.callbacks.environment import People
@@ -326,6 +326,8 @@ class Borrowers:
             self._release(borrow)
         elif isinstance(outcome.error, ObjectLent):
             self._wait(borrow, at_me, outcome.error.oid)
+        elif isinstance(outcome.error, DataMissing) and outcome.error.oid:
+            self._postpone(borrow, outcome.error.oid, outcome.error.problem)
         elif isinstance(outcome.error, MustBorrow) and method is not None:
             borrow = with_chunks(self._release(borrow), outcome.error.chunks)
             self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)

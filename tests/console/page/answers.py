@@ -249,7 +249,10 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "room.list": listed(room, "match:", 2_500, "rooms"),
     "room.get": lambda given: {**room(9), "room": given["room"]},
     "room.who": lambda given: {"members": ["ann", "ben", "carla", "dan"], "next": ""},
-    "kind.list": lambda _: {"kinds": rows("kind objects", ("player", PLAYERS), ("thing", OBJECTS - PLAYERS)), "states": ["live:live"]},
+    "kind.list": lambda _: {
+        "kinds": rows("kind objects", ("player", PLAYERS), ("thing", OBJECTS - PLAYERS)),
+        "states": ["live:live"],
+    },
     "object.list": listed(thing, "thing ", OBJECTS, "objects"),
     "object.get": lambda given: {**thing(7), "oid": given["oid"], "name": "ann"},
     "object.history": history,

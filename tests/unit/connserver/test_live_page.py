@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from connserver.admin.objects import call_object
+from connserver.errors import ClientError
 from connserver.testing import TestWorld
 from tests.support.docs import python_blocks
 from tests.support.operator import operator
@@ -28,3 +29,17 @@ def test_an_operator_sets_a_price_and_starts_a_sale_that_ends_by_itself(world: T
     world.advance(37)
     assert ann.game_state("live") == {"pack_price": 80, "on_sale": False}
     world.check()
+
+
+def test_maintenance_lets_only_staff_in(world: TestWorld) -> None:
+    world.put("doors:doors", maintenance="Back at noon")
+    assert world.login("sam", roles=["staff"]).call("shop.buy")["status"] == 0
+    with pytest.raises(ClientError, match="Back at noon"):
+        world.login("ann")
+
+
+def test_outdated_clients_are_turned_away(world: TestWorld) -> None:
+    world.put("builds:builds", oldest=7)
+    assert world.login("sam", build=7).call("shop.buy")["status"] == 0
+    with pytest.raises(ClientError, match="Please update"):
+        world.login("ann", build=6)

@@ -6,7 +6,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from connserver import GameState, HttpRequest, Object, Plugin, RoomObject, every, method, shared, transient
+from connserver import GameState, Object, Plugin, shared, transient
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import GAME_STATE_BYTES, STALLED_LOAN_S
@@ -25,8 +25,7 @@ class Sale:
     extra: Any = None
 
 
-def shop(*, schema=1, shares_cost=False, seen=None, on_start=lambda ctx, cls: None):
-    """With `seen`, many kinds of handlers record the price there."""
+def shop(*, schema=1, shares_cost=False, on_start=lambda ctx, cls: None):
     plugin = Plugin("game", "1")
 
     @plugin.state("live", schema=schema)
@@ -73,51 +72,10 @@ def shop(*, schema=1, shares_cost=False, seen=None, on_start=lambda ctx, cls: No
             live.price = 0
         return [live.news, live.sale]
 
-    if seen is not None:
-        add_readers(plugin, lambda ctx, where: seen.setdefault(where, set()).add(ctx.state(Live).price))
     return plugin
 
 
-def add_readers(plugin, read):
-    @plugin.login
-    def login(ctx, user: str):
-        read(ctx, "login")
-
-    @plugin.admit
-    def admit(ctx, user: str):
-        read(ctx, "admit")
-
-    @plugin.guard("shop")
-    def guard(ctx, me):
-        read(ctx, "guard")
-
-    @plugin.http("GET", "/api/price", public=True)
-    def route(ctx, request: HttpRequest):
-        read(ctx, "http")
-
-    @plugin.room("hall")
-    class Hall(RoomObject):
-        def on_join(self, ctx, member):
-            read(ctx, "join")
-            ctx.timer("ring").set(self.ring, after_s=0.5)
-
-        def ring(self, ctx):
-            read(ctx, "timer")
-
-        @every(hz=20)
-        def tick(self, ctx):
-            read(ctx, "tick")
-
-        @method("hall.wave", fast=True)
-        def wave(self, ctx, member):
-            read(ctx, "input")
-
-        @method("hall.buy", guard="shop")
-        def buy(self, ctx, member):
-            read(ctx, "method")
-
-
-def stateless(*, has_readers=False):
+def stateless():
     """An earlier version of `shop`, in which `live` is an ordinary kind."""
     plugin = Plugin("game", "1")
 
@@ -133,8 +91,6 @@ def stateless(*, has_readers=False):
     def set_price(ctx, me, price: int):
         return ctx.call(ctx.objects.named(Live, "live"), store, price=price)
 
-    if has_readers:
-        add_readers(plugin, lambda ctx, where: None)
     return plugin
 
 
@@ -169,20 +125,6 @@ def test_clients_get_the_shared_fields_and_then_only_their_changes():
         ]
     assert prices(clients) == {7}
     world.check()
-
-
-def test_every_kind_of_handler_reads_it():
-    seen = {}
-    world = TestWorld([shop(seen=seen)], check_logins=True)
-    world.put(LIVE, price=7)
-    ann = world.login("ann")
-    ann.join("hall")
-    ann.call("hall.buy", room="hall")
-    ann.input("hall.wave", room="hall")
-    world.http("GET", "/api/price")
-    world.advance(1)
-    handlers = ("login", "admit", "guard", "http", "join", "timer", "tick", "input", "method")
-    assert seen == {name: {7} for name in handlers}
 
 
 @pytest.mark.parametrize("gateway", [False, True])
@@ -220,7 +162,7 @@ def test_a_change_costs_the_same_with_offline_players(monkeypatch):
             patch.setattr(world._cluster, "_commit", lambda *each: turns.append(each[1]) or commit(*each))
             world.put(LIVE, price=world.fields(LIVE)["price"] + 1)
         outputs = [len(targets) for turn in turns for batch in turn.outputs for targets in batch.targets]
-        return sum(len(turn.images) for turn in turns), outputs
+        return sum(len(turn.entry.images) for turn in turns if turn.entry), outputs
 
     world, clients = play(shop())
     images, outputs = cost()
@@ -269,25 +211,6 @@ def test_handlers_wait_for_the_first_replica_instead_of_reading_other_values(for
         switch(world, shop(), 0, 1)
         waiting = clients[0].start("shop.price")
     assert waiting()["result"] == 7 and prices(clients) == {7}
-    world.check()
-
-
-def test_no_handler_fails_while_the_first_replica_is_missing():
-    seen = {}
-    world, clients = play(stateless(has_readers=True))
-    clients[0].call("shop.set", price=7)
-    rooms = [clients[0].join(f"hall:{number}") for number in range(6)]
-    with world.hold():
-        switch(world, shop(seen=seen), 0, 1)
-        for room in rooms:
-            clients[0].input("hall.wave", room=room)
-        world.advance(STALLED_LOAN_S + 1)
-        with pytest.raises(ClientError, match="has not arrived"):
-            world.login(clients[0].user)
-        assert set().union(*seen.values()) <= {7}
-        seen.clear()
-    world.advance(0.1)
-    assert seen["timer"] == seen["tick"] == {7}
     world.check()
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from connserver import (
     Context,
+    GameState,
     HttpRequest,
     Login,
     Member,
@@ -73,6 +74,8 @@ def probe(ctx: Context, handler: str, me: Any = None, *, stores: bool = True) ->
         script.value = ctx.objects.get(ctx.objects.named(Pot, neighbor_name(ctx.partition))).gold
     elif script.reads == "chunk":
         script.value = int(land.tiles(FAR_MAP).tile("ground", 1, 1) == WALL)
+    elif script.reads == "state":
+        script.value = ctx.state(Live).gold
     if stores:
         ctx.call(LEDGER, record, value=script.value)
         if me is not None:
@@ -91,6 +94,11 @@ def probe_until_committed(ctx: Context, handler: str, me: Any) -> None:
 class Ledger(Object):
     values: list[int] = []  # noqa: RUF012
     answers: list[str] = []  # noqa: RUF012
+
+
+@plugin.state("live")
+class Live(GameState):
+    gold: int = 0
 
 
 @plugin.kind("pot")

@@ -46,6 +46,7 @@ lent neighbor  | done+ok         | done+ok         | done             | done    
 remote chunk   | done+ok         | done+ok         | done             | done       | done
 long loan      | busy            | done+ok         | done             | done       | done
 chunk outage   | busy            | done+ok         | done             | nothing    | done
+new state      | done+ok         | done+ok         | done             | done       | done
 deleted target | not_found       | not_found       | nothing          | nothing    | nothing
 successor      | -               | -               | nothing          | -          | -
 deleted retry  | -               | not_found       | nothing          | -          | -
@@ -179,6 +180,7 @@ STALE = {"lent neighbor": "stale done+ok", "long loan": "stale done+ok"}  # a gu
 VOLATILE = {"crash": "done or nothing"}  # it is only in memory until it runs
 WAITS = {"chunk outage": "done"}  # nothing would repeat it
 SKIPPED = dict.fromkeys(("lent neighbor", "remote chunk", "long loan"), "nothing")  # its room cannot wait
+NO_STATE = {"new state": "nothing"}  # a room's input is skipped, even with one group
 # Its last attempt gets one retry here, because the clock advances in whole seconds.
 REMOVED = {"timeouts": "7x nothing", "exception": "2x nothing"}  # a later user must not inherit the avatar
 COUNTED = {  # the result of a sweep has only counts
@@ -241,7 +243,7 @@ HANDLERS = {
     "avatar on_delete": Handler(STORED, "avatar", Scene.delete_target, differs=DELETES | REMOVED),
     "profile": Handler(STORED, "user", update_profile),
     "room input": Handler(
-        DROPPED, "room", lambda s: s.player.input("hall.press", room=HALL), differs=SKIPPED
+        DROPPED, "room", lambda s: s.player.input("hall.press", room=HALL), differs=SKIPPED | NO_STATE
     ),
     "avatar input": Handler(DROPPED, "avatar", lambda s: s.view.input("hero.press")),
     "entity message": Handler(DROPPED, "wolf", lambda s: s.view.call("hero.strike"), differs=VOLATILE),
@@ -352,6 +354,26 @@ def block(scene: Scene, name: str, reads: str, *, is_down: bool = False) -> str:
     return ("stale " if 0 in scene.commits() else "") + scene.outcome()
 
 
+def await_state(scene: Scene, name: str) -> str:
+    """Let the first replica of the state that the handler reads arrive late."""
+    handler = begin(scene, name, reads="state")
+    for group in scene.cluster.groups:
+        del group.states._copies[group.plugins.states[game.Live]]
+        group.states._overdue_at = scene.world.now + 2
+
+    def send_later() -> None:
+        scene.world.advance(0.01)  # lets the trigger go first
+        scene.advance(1.25)
+        assert script.attempts and not scene.commits()
+        scene.world.put("live:live", gold=1)
+
+    scene.world.together(partial(handler.trigger, scene), send_later)
+    scene.advance(3, step_s=1)
+    scene.world.check()
+    assert not scene.is_lending() and 0 not in scene.commits()
+    return scene.outcome()
+
+
 def delete(scene: Scene, name: str, *, has_successor: bool = False) -> str:
     handler = begin(scene, name)
     script.handler = ""  # the deletion itself runs some hooks
@@ -414,6 +436,7 @@ FAULTS: dict[str, Callable[[Scene, str], str]] = {
     "remote chunk": partial(block, reads="chunk"),
     "long loan": partial(block, reads="neighbor", is_down=True),
     "chunk outage": partial(block, reads="chunk", is_down=True),
+    "new state": await_state,
     "deleted target": delete,
     "successor": partial(delete, has_successor=True),
     "deleted retry": partial(replace_after_failure, error=HandlerTimeout()),
