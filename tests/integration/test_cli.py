@@ -16,6 +16,7 @@ from unicodedata import normalize
 import pytest
 
 from connserver.cli import COMMANDS
+from connserver.protocol.ids import format_oid, named_id
 from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.forked import run_command
 from tests.support.plugin_folders import plugin_folder
@@ -279,6 +280,7 @@ class TestLookingIn:
         route = single.ask("route", "room:lobby")
         assert (route["group"], route["primary"]["node"]) == (0, "n1")
         assert "n1" in single.cli("route", route["oid"]).stdout
+        assert single.ask("route", "house:house")["oid"] == format_oid(named_id("house", "house"))
         assert single.cli("route", "nonsense").returncode == 1
 
     def test_a_group_with_one_replica_cannot_move(self, single: Cluster) -> None:
