@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from connserver.plugin import (
         Bounds,
         Context,
+        GameState,
         HttpRequest,
         HttpResponse,
         Login,
@@ -37,6 +38,7 @@ __all__ = [
     "Bounds",
     "ClientError",
     "Context",
+    "GameState",
     "HttpRequest",
     "HttpResponse",
     "Login",

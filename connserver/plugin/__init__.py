@@ -10,6 +10,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret
+from connserver.plugin.state import GameState
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.objects import Object, sensitive, transient
 from connserver.protocol.pages import Page
@@ -19,6 +20,7 @@ __all__ = [
     "Bot",
     "Bounds",
     "Context",
+    "GameState",
     "HttpRequest",
     "HttpResponse",
     "Log",

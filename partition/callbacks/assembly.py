@@ -25,11 +25,13 @@ from connserver.plugin.declarations import (
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
+from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, WorldState
+from connserver.world import Entity, Instance
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.callbacks.exports import add_export_methods
+from partition.callbacks.gate_assembly import gate_method
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import (
     add_kind,
@@ -42,10 +44,13 @@ from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.migration_assembly import apply_type_migrations
 from partition.callbacks.mistakes import report_mistakes, warn_of_missing_guards
+from partition.callbacks.named_references import accept_names
+from partition.callbacks.object_methods import add_object_methods
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
 from partition.callbacks.signatures import read_background_signature, read_job_signature, read_signature
+from partition.callbacks.state_assembly import add_game_states
 from partition.callbacks.user_kind import choose_user_kind
 from partition.callbacks.world_assembly import add_worlds
 from partition.objects.kinds import Kind, Kinds
@@ -118,13 +123,17 @@ def _build(
             add_http(http, plugin, table)
     for plugin in listed:
         with table.conversions[plugin.name].applied():
+            add_game_states(plugin, table)
             add_worlds(plugin, table, is_running=plugin.name in running)
     add_export_methods(table)
     choose_user_kind(table, listed)
+    for plugin in listed:
+        add_object_methods(plugin, table, is_running=plugin.name in running)
     _check_visible(table, kinds)
     check_borrowing(table)
     warn_of_missing_guards(table)
     apply_renames(listed, table)
+    accept_names(table)
     table.name_calls()
     for plugin in listed:
         for tick in plugin.periodic_tasks:
@@ -180,6 +189,7 @@ class _Callbacks:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
             checker = replace(checker, function=as_check(guard.function, IN_GUARD))
             self._table.guards.setdefault(guard.topic, []).append(checker)
+        self._table.gates += [gate_method(gate, self._plugin) for gate in self._plugin.gates]
         for background in self._plugin.backgrounds:
             self._add_background(background)
         known = {name for kind in self._plugin.kinds for name in names_in_migrations(self._plugin, kind)}
@@ -210,6 +220,7 @@ class _Callbacks:
             roles=declared.roles,
             rate_hz=declared.rate_hz,
             guard=declared.guard,
+            gated=declared.gated,
             payment=declared.payment,
         )
 
@@ -246,8 +257,8 @@ class _Callbacks:
                     f"{declared.name}: create=True cannot create a room; its first member does: use "
                     f'ctx.room("{kind.name}").join(…)'
                 )
-            if issubclass(kind.cls, WorldState):
-                declared.source.refuse(f"{declared.name}: the server creates a WorldState; omit create=True")
+            if issubclass(kind.cls, GameState):
+                declared.source.refuse(f"{declared.name}: the server creates a state; omit create=True")
             if issubclass(kind.cls, Entity):
                 declared.source.refuse(f"{declared.name}: create=True cannot create an entity; spawn it")
             require_defaults(kind, declared.source, f"{declared.name} creates objects of kind {kind.name}")
@@ -275,7 +286,7 @@ class _Callbacks:
         if other is not None:
             declared.source.refuse(
                 f"{declared.name}: only one attached plugin can have a @plugin.login callback, and plugin "
-                f"{other.plugin} has {other.name}"
+                f"{other.plugin} has {other.name}; to add a condition, use @plugin.gate or @plugin.admit"
             )
         self._table.login = self._about_user(
             declared, login_function(declared.function, declared.name), "a login callback"
@@ -333,11 +344,11 @@ def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]
         if (
             any(field.shared and not field.shared.is_inherited for field in kind.shared)
             and kind.name != table.kinds.user
-            and not issubclass(kind.cls, RoomObject | WorldState | Instance)
+            and not issubclass(kind.cls, RoomObject | GameState | Instance)
         ):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
-                "rooms (@plugin.room) and of users are sent. To make it the user's kind, write "
+                "rooms (@plugin.room), states and users are sent. To make it the user's kind, write "
                 f'@plugin.kind("{kind.name}", user=True)'
             )
 

@@ -104,7 +104,7 @@ CHECK: Final = Policy(
     WhenBlocked.HOLD,
     OnFailure.REPLY,
     stale_reads=True,
-    handlers="Guards, `login`, `admit`",
+    handlers="Gates, guards, `login`, `admit`",
     is_stored=True,
     admits=True,
 )
@@ -150,8 +150,8 @@ ERASURE: Final = _exception(
 )
 SETUP: Final = _exception(
     STORED,
-    "`on_spawn` at a spawn point, `WorldState.on_start`",
-    "The world sees what is missing, and needs no stored call.",
+    "`on_spawn` at a spawn point, a state's `on_start`",
+    "The server sees what is missing, and needs no stored call.",
     when_blocked=WhenBlocked.SKIP,
     on_failure=OnFailure.REPEAT,
 )

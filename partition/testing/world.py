@@ -28,7 +28,7 @@ from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.plugin.imports.hooks import PREFIX
 from connserver.plugin.providers import Provider
 from connserver.protocol.elevations import elevated, elevation_of
-from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
+from connserver.protocol.ids import format_oid, is_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
@@ -181,6 +181,7 @@ class TestWorld:
         * `address`: the client's IP address, for `ctx.address`.
         * `proof`: additional login fields. They are passed to the `@plugin.login` handler, which then
           determines the roles. Without such a handler, they stand in for token claims (`ctx.claims`).
+          `build=7` sets `ctx.build`, and reaches that handler only if it has such a parameter.
         """
         user = user or player_of(proof.get("token"))
         if not user:
@@ -231,9 +232,11 @@ class TestWorld:
         """Resume the client's session on a new connection, and deliver the events it missed.
 
         Raises `ClientError` with the error `session_expired` if the client was disconnected for too long and
-        has to log in again.
+        has to log in again, and with the gate's `code` if that turns it away.
         """
         self._cluster.resume(client)
+        if client.resume_error.get("gate"):
+            raise error_of(client.resume_error)
         if client.closed:
             raise ClientError(client.closed, "the session has ended; log in again")
 
@@ -456,7 +459,7 @@ class TestWorld:
         """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing.
 
         An entity also has `x`, `y`, `map` and `instance`, and `elevation` on a map with floors. A `Client`
-        stands for its user object, and a `WorldView` for its avatar.
+        stands for its user object, and a `WorldView` for its avatar. A named object can be `"KIND:NAME"`.
         """
         oid = self._stored_id(target)
         live = self._cluster.store(oid).live(oid)
@@ -477,6 +480,9 @@ class TestWorld:
         return imported_class(cls) or self._classes.setdefault(key, cls)
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
+        if isinstance(target, str) and ":" in target and not is_oid(target):
+            kind, _, name = target.partition(":")
+            return named_id(self._kind(kind), name)
         return entities.stored_id(self._cluster, _oid(target))
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
