@@ -4,6 +4,8 @@ Each user's list is an object in the partition of the user object. A user who co
 each friend with one call. Two users are friends only when each has added the other, so nobody can watch a
 user without consent.
 
+Until then, the list of the user who was added has a *request*, which grants nothing.
+
 Calls can fail and overtake each other. The sender of a status therefore compares it with the current one once
 it has arrived, and sends another if they differ.
 """
@@ -19,8 +21,10 @@ from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions
 from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
+from connserver.plugin.context import Target
 
 MAX_FRIENDS: Final = 2000
+MAX_REQUESTS: Final = 100
 MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
 
@@ -51,6 +55,10 @@ class Presence(Part):
     `friends.changed` carries the same two fields, and `removed` if the entry is gone because that user was
     deleted or blocked. A user can add up to 2,000 friends, but none while muted and nobody who is blocked.
 
+    `friends.list` also returns `requests`, in the same form: the latest 100 users who have added the caller
+    and await an answer. `friends.add` accepts a request, and `friends.remove` declines it without telling its
+    sender. The event `friends.requests_changed` has the sender's `name`, and whether it is now `pending`.
+
     The stored kinds are `NAME-list`, `NAME-mentions` and `NAME-eraser`.
     """
 
@@ -60,12 +68,23 @@ class Presence(Part):
 
         owner: str
         friends: list[Friend] = []  # noqa: RUF012  # copied for each object
+        requests: list[str] = []  # noqa: RUF012  # login names, the oldest first
 
-        def mentioned_players(self) -> list[str]:
+        def friend_names(self) -> list[str]:
             return [friend["name"] for friend in self.friends]
 
+        def mentioned_players(self) -> list[str]:
+            return [*self.friend_names(), *self.requests]
+
+        def set_request(self, ctx: Context, sender: str, *, pending: bool) -> None:
+            if pending != (sender in self.requests):
+                (self.requests.append if pending else self.requests.remove)(sender)
+                event = f"{self.PART.name}.requests_changed"
+                ctx.tell(ctx.objects.user(self.owner), event, name=sender, pending=pending)
+
         def forget_player(self, ctx: Context, player: str) -> None:
-            if player in self.mentioned_players():
+            self.set_request(ctx, player, pending=False)
+            if player in self.friend_names():
                 self.friends = [friend for friend in self.friends if friend["name"] != player]
                 event = f"{self.PART.name}.changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=player, online=None, removed=True)
@@ -75,8 +94,45 @@ class Presence(Part):
         super().__init__(plugin, name)
         self._mentions.track(self.FriendList)
 
+    def add(self, ctx: Context, user: Target, name: str) -> Reply[AddedFriend]:
+        """Do what `friends.add` does, for a user in any partition, even one who is muted."""
+        return self._call_edit(ctx, user, name, is_friend=True)
+
+    def remove(self, ctx: Context, user: Target, name: str) -> Reply[None]:
+        """Do what `friends.remove` does, for a user in any partition."""
+        return self._call_edit(ctx, user, name, is_friend=False)
+
+    def _call_edit(self, ctx: Context, user: Target, name: str, *, is_friend: bool) -> Reply:
+        if ctx.level < FeatureLevel.UPDATES:
+            raise Refused("upgrading", "plugins can edit friend lists once the server's upgrade has finished")
+        return ctx.call(user, self._edit, name=name, is_friend=is_friend)
+
+    @part.internal("edit-list")
+    def _edit(self, ctx: Context, me: Object, name: str, is_friend: bool) -> Reply[AddedFriend] | None:
+        return (self._add if is_friend else self._remove)(ctx, me, name)
+
     def _friend_list(self, ctx: Context, owner: str) -> FriendList | None:
         return next(iter(ctx.objects.where(self.FriendList, owner=owner)), None)
+
+    def _ensure_list(self, ctx: Context, me: Object) -> FriendList:
+        return self._friend_list(ctx, me.named) or ctx.objects.create(
+            self.FriendList, near=me, owner=me.named
+        )
+
+    def _requests(self, ctx: Context, me: Object) -> list[str]:
+        friend_list = self._friend_list(ctx, me.named)
+        return friend_list.requests if friend_list else []
+
+    def _store_request(self, ctx: Context, me: Object, sender: str) -> None:
+        friend_list = self._ensure_list(ctx, me)
+        friend_list.set_request(ctx, sender, pending=True)
+        if len(friend_list.requests) > MAX_REQUESTS:
+            friend_list.set_request(ctx, friend_list.requests[0], pending=False)
+        self._mentions.register(ctx, friend_list, sender)
+
+    def _drop_request(self, ctx: Context, me: Object, sender: str) -> None:
+        if (friend_list := self._friend_list(ctx, me.named)) is not None:
+            friend_list.set_request(ctx, sender, pending=False)
 
     def _friends(self, ctx: Context, me: Object) -> list[Friend]:
         friend_list = self._friend_list(ctx, me.named)
@@ -97,20 +153,20 @@ class Presence(Part):
 
     @part.method("list")
     def _list(self, ctx: Context, me: Object) -> dict[str, list[Friend]]:
-        return {"friends": self._friends(ctx, me)}
+        requests = [Friend(name=name, online=None) for name in self._requests(ctx, me)]
+        return {"friends": self._friends(ctx, me), "requests": requests}
 
     @part.method("add", guard="speech")
     def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply[AddedFriend] | None:
         if name == me.named or self._find(ctx, me, name):
             return None
         ctx.check("contact", me, sender=name)
-        friend_list = self._friend_list(ctx, me.named) or ctx.objects.create(
-            self.FriendList, near=me, owner=me.named
-        )
-        names = friend_list.mentioned_players()
+        friend_list = self._ensure_list(ctx, me)
+        names = friend_list.friend_names()
         if len(names) >= MAX_FRIENDS or len("".join(names).encode()) > MAX_NAMES_BYTES:
             raise Refused("too_many", f"your list is full with {len(names)} friends; remove one first")
         friend_list.friends.append({"name": name, "online": None})
+        friend_list.set_request(ctx, name, pending=False)
         return ctx.call(
             ctx.objects.user(name),
             self._receive_request,
@@ -125,7 +181,10 @@ class Presence(Part):
         if self._is_blocked(ctx, me, friend):
             return {"online": None}  # like any request that is not returned, so the block stays private
         self._set_status(ctx, me, friend, online)
-        if self._find(ctx, me, friend) and ctx.level >= FeatureLevel.RETRIES:
+        if not self._find(ctx, me, friend):
+            if ctx.level >= FeatureLevel.UPDATES:  # the previous release would not erase the sender's name
+                self._store_request(ctx, me, friend)
+        elif ctx.level >= FeatureLevel.RETRIES:
             self._send_current(ctx, me, friend)  # the result is stale if the caller's `then` runs late
         return {"online": self._status_for(ctx, me, friend)}
 
@@ -143,12 +202,14 @@ class Presence(Part):
 
     @part.method("remove")
     def _remove(self, ctx: Context, me: Object, name: LoginName) -> None:
+        self._drop_request(ctx, me, name)
         if self._find(ctx, me, name):
             self._drop(ctx, me, name)
             self._send_current(ctx, me, name)
 
     @part.internal(ON_BLOCK)
     def _end_friendship(self, ctx: Context, me: Object, name: str) -> None:
+        self._drop_request(ctx, me, name)
         if (friend_list := self._friend_list(ctx, me.named)) is not None and self._find(ctx, me, name):
             friend_list.forget_player(ctx, name)
             self._send_current(ctx, me, name)
@@ -198,6 +259,8 @@ class Presence(Part):
     def _receive_status(self, ctx: Context, me: Object, friend: str, online: bool | None) -> None:
         entry = self._find(ctx, me, friend)
         if entry is None:
+            if online is None:
+                self._drop_request(ctx, me, friend)
             return
         if entry["online"] is None:
             if online is None or self._is_blocked(ctx, me, friend):
@@ -216,9 +279,16 @@ class Presence(Part):
 
     @part.hook("export", "on_export")
     def _export(self, ctx: Context, me: Object) -> dict[str, list[str]]:
-        return {"friends": [friend["name"] for friend in self._friends(ctx, me)]}
+        return {
+            "friends": [friend["name"] for friend in self._friends(ctx, me)],
+            "requests": self._requests(ctx, me),
+        }
 
     @part.hook("clean", "on_delete")
-    def _delete_list(self, ctx: Context, user: str) -> None:
+    def _delete_list(self, ctx: Context, user: str, temporary: bool) -> None:
         if (friend_list := self._friend_list(ctx, user)) is not None:
+            for friend in friend_list.friends:
+                if temporary and friend["online"] is None:  # no erasure will remove this request
+                    recipient = ctx.objects.user(friend["name"])
+                    ctx.call(recipient, self._receive_status, missing_ok=True, friend=user, online=None)
             ctx.objects.delete(friend_list)

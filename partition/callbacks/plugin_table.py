@@ -398,9 +398,10 @@ class PluginTable(Struct, kw_only=True, eq=False):
             )
         if method is None:
             name = callback if isinstance(callback, str) else getattr(callback, "__name__", repr(callback))
-            raise TypeError(
-                f"{name} is not an internal method of an attached plugin; declare it with @plugin.internal"
-            )
+            remedy = "declare it with @plugin.internal"
+            if name in self.methods or hasattr(owner, "plugin"):
+                remedy += ", or if it belongs to a part, call that directly, as in friends.add(ctx, me, name)"
+            raise TypeError(f"{name} is not an internal method of an attached plugin; {remedy}")
         return method
 
     def background_of(self, function: Callable[..., Any] | str) -> str:

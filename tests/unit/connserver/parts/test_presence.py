@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from connserver import Plugin
-from connserver.parts import Presence
+from connserver import Context, Object, Plugin
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.parts import Blocks, Presence, presence
 from partition.testing import TestWorld
 from partition.testing.client import Client
 
@@ -15,7 +16,22 @@ from partition.testing.client import Client
 @pytest.fixture
 def world() -> TestWorld:
     plugin = Plugin("game", version="1")
-    Presence(plugin, "friends")
+    lists = Presence(plugin, "friends")
+    Blocks(plugin, "blocks")
+
+    @plugin.method("game.erase")
+    def erase(ctx: Context, me: Object, name: str) -> None:
+        ctx.erase_user(me)
+
+    @plugin.method("game.pair")
+    def pair(ctx: Context, me: Object, name: str) -> None:
+        lists.add(ctx, me, name)
+        lists.add(ctx, ctx.objects.user(name), me.named)
+
+    @plugin.method("game.part")
+    def part(ctx: Context, me: Object, name: str) -> None:
+        lists.remove(ctx, ctx.objects.user(name), me.named)
+
     return TestWorld([plugin], partitions=3)
 
 
@@ -88,3 +104,94 @@ def test_a_crash_leaves_both_friend_lists_consistent(world: TestWorld) -> None:
     for step in world.steps_of(lambda: bob.call("friends.add", name="ann")):
         assert (friends(ann), friends(bob)) == ({"bob": True}, {"ann": True}), step
     world.check()
+
+
+def requests(client: Client) -> list[str]:
+    return [request["name"] for request in client.call("friends.list")["requests"]]
+
+
+def request_events(client: Client) -> list[tuple[Any, Any]]:
+    events = [event for event in client.events() if event["msg"] == "friends.requests_changed"]
+    return [(event["name"], event["pending"]) for event in events]
+
+
+def test_a_request_arrives_once_whichever_worker_crashes(world: TestWorld) -> None:
+    ann, bob = world.login("ann"), world.login("bob")
+    for step in world.steps_of(lambda: ann.call("friends.add", name="bob")):
+        assert (requests(bob), requests(ann), friends(bob)) == (["ann"], [], {}), step
+        assert request_events(bob) == [("ann", True)], step
+
+
+@pytest.mark.parametrize(
+    ("user", "method", "name"),
+    [
+        ("bob", "friends.add", "ann"),
+        ("bob", "friends.remove", "ann"),
+        ("bob", "blocks.add", "ann"),
+        ("ann", "friends.remove", "bob"),
+        ("ann", "blocks.add", "bob"),
+        ("ann", "game.erase", ""),
+    ],
+)
+def test_a_request_waits_for_an_offline_player_until_it_is_settled(
+    world: TestWorld, user: str, method: str, name: str
+) -> None:
+    world.login("bob").call("logout")
+    world.login("ann").call("friends.add", name="bob")
+    world.advance(5)
+    bob = world.login("bob")
+    assert requests(bob) == ["ann"]
+    world.login(user).call(method, name=name)
+    world.advance(5)
+    assert (requests(bob), request_events(bob)) == ([], [("ann", False)])
+    assert requests(world.login("ann")) == []
+    world.check()
+
+
+def test_a_sender_cannot_tell_a_block_or_a_refusal_from_silence(world: TestWorld) -> None:
+    ann, bob, eve = world.login("ann"), world.login("bob"), world.login("eve")
+    bob.call("blocks.add", name="eve")
+    for name in ("ann", "bob"):
+        eve.call("friends.add", name=name)
+    ann.call("friends.remove", name="eve")
+    eve.call("friends.add", name="ann")
+    assert requests(ann) == requests(bob) == request_events(bob) == eve.events() == []
+    assert friends(eve) == {"ann": None, "bob": None}
+
+
+def test_a_temporary_user_leaves_no_request(world: TestWorld) -> None:
+    bob, guest = world.login("bob"), world.login("visitor", ["guest"])
+    guest.call("friends.add", name="bob")
+    guest.call("logout")
+    assert request_events(bob) == [("visitor", True), ("visitor", False)]
+
+
+def test_requests_are_bounded_and_do_not_fill_the_friend_list(
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(presence, "MAX_REQUESTS", 2)
+    monkeypatch.setattr(presence, "MAX_FRIENDS", 1)
+    bob = world.login("bob")
+    for name in ("ann", "cy", "eve"):
+        world.login(name).call("friends.add", name="bob")
+    assert requests(bob) == ["cy", "eve"]
+    assert bob.call("friends.add", name="ann")["online"] is True
+
+
+def test_a_plugin_edits_friend_lists(world: TestWorld) -> None:
+    ann, bob = world.login("ann"), world.login("bob")
+    ann.call("game.pair", name="bob")
+    assert (friends(ann), friends(bob)) == ({"bob": True}, {"ann": True})
+    assert requests(ann) == requests(bob) == []
+    ann.call("game.part", name="bob")
+    assert (friends(ann), friends(bob)) == ({"bob": None}, {})
+    with pytest.raises(TypeError, match="if it belongs to a part, call that directly"):
+        world._cluster.groups[0].dispatcher.plugins.internal_of("friends.add")
+
+
+def test_nothing_new_is_stored_during_an_upgrade(world: TestWorld) -> None:
+    world._cluster.set_level(FeatureLevel.RETRIES)
+    ann, bob = world.login("ann"), world.login("bob")
+    ann.call("friends.add", name="bob")
+    assert requests(bob) == []
+    assert ann.call("game.pair", name="bob")["code"] == "upgrading"
