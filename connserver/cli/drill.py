@@ -103,5 +103,5 @@ def report(verdict: Verdict, names: str) -> str:
     if verdict.doubted:
         lines.append(f"in doubt    {verdict.doubted} (no reply, because their session expired)")
     if verdict.refused:
-        lines.append(f"refused     {verdict.refused}")
+        lines.append(f"refused     {verdict.refused} (the last with {verdict.last_refusal})")
     return "\n".join(lines)

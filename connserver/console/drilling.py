@@ -39,10 +39,10 @@ def start_drill(
     """Start the job. A drill that is refused fails the request itself."""
     with caller.cluster() as admin:
         plan, victim = prepare_drill(admin, kill, group, load, seconds)
-    return caller.start("drill", lambda job: _run(plan, victim, job))
+    return caller.start("drill", lambda job: _run(caller, plan, victim, job))
 
 
-def _run(plan: Plan, victim: Victim, job: Job) -> DrillOutcome:
+def _run(caller: Caller, plan: Plan, victim: Victim, job: Job) -> DrillOutcome:
     kill_times: list[float] = []
 
     def chart(until: float) -> dict[str, object]:
@@ -56,7 +56,8 @@ def _run(plan: Plan, victim: Victim, job: Job) -> DrillOutcome:
         }
 
     job.progress = lambda: chart(time.monotonic())
-    result = run_drill(plan, victim, job.say, lambda: kill_times.append(time.monotonic()))
+    with caller.cluster() as admin:
+        result = run_drill(admin, plan, victim, job.say, lambda: kill_times.append(time.monotonic()))
     final_chart = chart(result.course.stopped_at)
     job.progress = lambda: final_chart
     return DrillOutcome(

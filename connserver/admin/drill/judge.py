@@ -62,6 +62,7 @@ class Verdict:
     refused: int
     pause_ms: tuple[int, int, int]
     examples: tuple[str, ...] = ()
+    last_refusal: str = ""
 
     @property
     def good(self) -> bool:
@@ -84,6 +85,7 @@ class Judge:
         self._memberships: list[Membership] = []
         self._times: dict[str, list[float]] = {}
         self._doubted = self._refused = 0
+        self.last_refusal = ""
 
     # --- records (see session.Journal) -----------------------------------------------------------------
 
@@ -99,6 +101,7 @@ class Judge:
     def refused(self, op: str, error: str) -> None:
         """The reply to an operation was an error."""
         self._refused += 1
+        self.last_refusal = error
 
     def joined(self, session: str, seq: int) -> None:
         """A membership begins."""
@@ -156,6 +159,7 @@ class Judge:
             duplicated=len(duplicated),
             doubted=self._doubted,
             refused=self._refused,
+            last_refusal=self.last_refusal,
             pause_ms=(percentile(pauses, 50), percentile(pauses, 99), percentile(pauses, 100)),
             examples=(*sorted(lost)[:3], *sorted(duplicated)[:3]),
         )

@@ -33,6 +33,8 @@ class Plan:
     judge: Judge
     operations_per_s: float
     seconds: float
+    players: Sequence[str] = ()
+    """The users that the logins create, and that outlast their sessions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +57,7 @@ class Load:
         self._say = say
 
     async def run(self) -> Course:
-        """Run the drill; ClusterError, and nothing is killed, if the sessions cannot join their rooms."""
+        """Run the drill; ClusterError, and nothing is killed, if the sessions cannot use their rooms."""
         sessions = self._plan.sessions
         try:
             try:
@@ -75,6 +77,7 @@ class Load:
         operating = asyncio.create_task(self._operate())
         try:
             await asyncio.sleep(plan.seconds / 3)
+            await self._require_acknowledgements(names)
             self._say(f"{judge.acknowledged} operations acknowledged; killing now")
             await asyncio.get_running_loop().run_in_executor(None, self._kill)
             killed_at = time.monotonic()
@@ -94,6 +97,20 @@ class Load:
                 await operating
         drained = await self._until(self._settled, DRAIN_TIMEOUT_S)
         return Course(killed_at, stopped_at, drained)
+
+    async def _require_acknowledgements(self, senders: Sequence[str]) -> None:
+        """Raise ClusterError unless messages are accepted, because the kill would measure nothing."""
+        judge = self._plan.judge
+        await self._until(lambda: bool(judge.acknowledged or judge.last_refusal), JOIN_TIMEOUT_S)
+        if judge.last_refusal and not judge.acked_since(0.0, senders):
+            raise ClusterError(
+                f"the drill's messages were refused ({judge.last_refusal}); nothing was killed. If a gate or "
+                'a guard for "speech" stops new guests, run the drill on a cluster without it'
+            )
+        if not judge.acknowledged:
+            raise ClusterError(
+                "the drill's messages got no reply; nothing was killed. See `cs-cluster status`"
+            )
 
     def _settled(self) -> bool:
         """Whether all operations have a reply, and every member has received all acknowledged events."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from connserver import system
@@ -22,14 +24,17 @@ from connserver.admin.drill.targets import (
     room_names,
 )
 from connserver.admin.host.last_copy import protect_last_copies
+from connserver.admin.objects import delete_object
 from connserver.admin.operations import Effect, operation
+from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import status_with_gateways
 from connserver.admin.tokens import guest_tokens
+from connserver.auth.player_keys import player_of
 from connserver.cluster.admin_api.status import Status
 from connserver.config import ClusterConfig
-from connserver.errors import ClusterError
-from connserver.protocol.ids import Groups
+from connserver.errors import ClusterError, NotFound
+from connserver.protocol.ids import Groups, format_oid, named_id
 from connserver.system import is_local_process
 
 SENDERS_PER_ROOM: Final = 4
@@ -37,6 +42,7 @@ OPERATIONS_PER_SENDER: Final = 25.0
 """Per second; the default limit of a session is eight times as high."""
 MIN_SENDERS: Final = 4
 MAX_SENDERS: Final = 64
+CLEANUP_TIMEOUT_S: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +69,7 @@ def drill(
     """Kill processes while sessions send `load` operations per second."""
     plan, victim = prepare_drill(admin, kill, group, load, seconds)
     approve(plan, victim)
-    return run_drill(plan, victim, say)
+    return run_drill(admin, plan, victim, say)
 
 
 def prepare_drill(
@@ -84,7 +90,11 @@ def prepare_drill(
 
 
 def run_drill(
-    plan: Plan, victim: Victim, say: Callable[[str], None], on_kill: Callable[[], None] = lambda: None
+    admin: Admin,
+    plan: Plan,
+    victim: Victim,
+    say: Callable[[str], None],
+    on_kill: Callable[[], None] = lambda: None,
 ) -> DrillResult:
     """Run a prepared drill. `on_kill` is called just before the processes are killed."""
     from connserver.system.event_loop import new_event_loop
@@ -96,10 +106,26 @@ def run_drill(
         if not killed:
             raise ClusterError("the processes to kill had already exited; run the drill again")
 
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
-        course = runner.run(Load(plan, kill, say).run())
+    try:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            course = runner.run(Load(plan, kill, say).run())
+    finally:
+        _delete_players(admin, plan.players, say)
     names = [session.name for session in plan.senders]
     return DrillResult(victim, course, plan.judge.verdict(course.killed_at, course.stopped_at, names))
+
+
+def _delete_players(admin: Admin, players: Sequence[str], say: Callable[[str], None]) -> None:
+    def delete(player: str) -> None:
+        admin.disconnect()  # the drill may have killed its peer
+        with suppress(NotFound):
+            delete_object(admin, format_oid(named_id("user", player)))
+
+    try:
+        for player in players:
+            retry(admin.clock, partial(delete, player), (ClusterError,), CLEANUP_TIMEOUT_S)
+    except ClusterError as error:
+        say(f"some of the drill's players could not be deleted, and remain as guests: {error}")
 
 
 def kill_process(name: str, pid: int) -> bool:
@@ -136,7 +162,7 @@ def _plan(config: ClusterConfig, status: Status, victim: Victim, per_s: float, s
         DrillSession(name, room, gateways, token, judge)
         for (name, room), gateways, token in zip([*senders, *witnesses], gateway_lists, tokens, strict=True)
     ]
-    return Plan(sessions, sessions[:count], judge, per_s, seconds)
+    return Plan(sessions, sessions[:count], judge, per_s, seconds, list(filter(None, map(player_of, tokens))))
 
 
 def _rotated(addresses: Sequence[str], by: int) -> list[str]:

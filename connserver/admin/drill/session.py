@@ -94,7 +94,7 @@ class DrillSession(Client):
             if error.error in IN_DOUBT:
                 self._journal.doubted(op)
             else:
-                self._journal.refused(op, error.error)
+                self._journal.refused(op, f"{error.code or error.error}: {error.reason}")
         else:
             self._journal.acked(self.name, op, seq, time.monotonic())
         finally:

@@ -9,9 +9,15 @@ from typing import Any
 import pytest
 
 from connserver.admin.drill.judge import Judge
+from connserver.admin.drill.load import Plan
+from connserver.admin.drill.run import run_drill
 from connserver.admin.drill.session import WINDOW, DrillSession
 from connserver.client import transports
+from connserver.errors import ClusterError
+from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message
+from connserver.testing import TestWorld
+from tests.support.operator import operator
 
 PATIENCE_S = 20.0
 
@@ -217,7 +223,7 @@ def test_after_an_expired_session_unanswered_operations_are_in_doubt(run: Run) -
 
 @pytest.mark.parametrize(
     ("error", "entry"),
-    [("forbidden", ("refused", "s0/1", "forbidden")), ("id_expired", ("doubted", "s0/1"))],
+    [("forbidden", ("refused", "s0/1", "forbidden: because")), ("id_expired", ("doubted", "s0/1"))],
 )
 def test_an_error_for_good_is_no_acknowledgement(run: Run, error: str, entry: tuple[str, ...]) -> None:
     async def story(story: Story) -> None:
@@ -248,3 +254,32 @@ def test_an_event_received_twice_fails_the_drill(run: Run) -> None:
         assert judge.verdict(0, 1, ["s0"]).duplicated == 1
 
     run(story)
+
+
+class MutingLine(Line):
+    """A gateway of a game whose guard refuses every message."""
+
+    def send(self, message: Message) -> None:
+        asyncio.get_running_loop().call_soon(self._answer, message)
+
+    def _answer(self, message: Message) -> None:
+        if message["msg"] == "room.send":
+            self.reply(message, status=1, error="refused", code="no_hello", reason="say hello first")
+        elif message["msg"] != "hello":
+            self.reply(message, resume="t", user="guest", oid="0a", seq=0)
+
+
+def test_a_refused_drill_kills_nothing_and_deletes_its_players(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def connect(*arguments: Any) -> Line:
+        return MutingLine(*arguments[-2:])
+
+    monkeypatch.setattr("connserver.client.shell.open_transport", connect)
+    world, judge = TestWorld([]), Judge({"s0": "den"})
+    ann = world.login("ann")
+    world.login("guest").call("logout")
+    sessions = [DrillSession("s0", "den", ["127.0.0.1:9000"], None, judge)]
+    plan = Plan(sessions, sessions, judge, 200, 0, players=["never logged in", "guest"])
+    with pytest.raises(ClusterError, match=r"\(no_hello: say hello first\); nothing was killed"):
+        run_drill(operator(world), plan, None, print, on_kill=pytest.fail)
+    users = [image.oid for group in world._cluster.groups for image in group.store.images("user")]
+    assert users == [named_id("user", ann.user)]
