@@ -19,7 +19,7 @@ MARKER: Final = "Written by `cs-cluster types`"
 @click.argument("files", type=click.Path(dir_okay=False, path_type=Path), nargs=-1, required=True)
 @click.pass_context
 def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
-    """Generate client types for TypeScript (.d.ts), Python (.py), Godot (.gd) or Unity (.cs).
+    """Generate client types for TypeScript (.ts, .d.ts), Python (.py), Godot (.gd) or Unity (.cs).
 
     The extension of each file selects the language. The command loads the plugins in cluster.toml and
     describes their methods, the shared state of each room kind, and the shared state of the user's own
@@ -37,9 +37,10 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
     from connserver.devtools.game_types.typescript import write_typescript
 
     for file in files:
-        if not file.name.endswith((".d.ts", ".py", ".gd", ".cs")):
+        if not file.name.endswith((".ts", ".py", ".gd", ".cs")):
             raise click.UsageError(
-                f"{file}: the name must end with .d.ts (TypeScript), .py (Python), .gd (Godot) or .cs (Unity)"
+                f"{file}: the name must end with .d.ts or .ts (TypeScript), .py (Python), .gd (Godot) or "
+                ".cs (Unity)"
             )
         refuse_foreign_file(file, MARKER, "cs-cluster types")
     game = read_game([plugin.path for plugin in load(context).plugins])
@@ -52,7 +53,8 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
             case ".cs":
                 text = write_csharp(game, file.stem)
             case _:
-                text = write_typescript(game, file.name.removesuffix(".d.ts"))
+                module = file.stem.removesuffix(".d")
+                text = write_typescript(game, module, with_values=module == file.stem)
         save(file, text.encode())
         worlds = f", worlds: {len(game.worlds)}" if game.worlds else ""
         echo(f"{file}: methods: {len(game.methods)}, room kinds: {len(game.rooms)}{worlds}")

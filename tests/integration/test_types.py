@@ -28,7 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 MCS = shutil.which("mcs")
 
 PYTHON = """\
-from game_types import Client, Match
+from game_types import ClanPromoteResult, Client, Color, Match, Rank, Result2, Rights
 
 async def play(me: Client) -> None:
     match: Match = await me.join("match", mode="duel", color="blue")
@@ -47,6 +47,9 @@ async def play(me: Client) -> None:
     listeners: int = (await me.call("chat.say", text="hi"))["listeners"]
     count: int = (await me.call("chat.count"))["result"]
     count = me.shared["coins"]
+    named: ClanPromoteResult = await me.call("clan.promote", rank=2, color="default", rights=3)
+    old: Result2 = await me.call("clan.promote", rank=Rank.LEADER, color=Color.DEFAULT, rights=Rights.KICK)
+    Rank.KING  # wrong
     await me.call("chat.say")  # wrong
     await (await me.join("lobby", history=3)).send(text="hi")
     realm = await me.world("realm", chunks=False)
@@ -61,7 +64,8 @@ async def play(me: Client) -> None:
 TYPESCRIPT = """\
 import { Client } from "./connserver.min.js";
 import type { Client as Plain, Room, Fields } from "./connserver.js";
-import type { Game } from "./game.js";
+import type { ClanPromoteResult, Game, Rank as RankType, Result2 } from "./game.js";
+import { Color, Rank, Rights } from "./values.js";
 
 const me = await Client.open<Game>("127.0.0.1:9000", { user: "ann" });
 const match = await me.join("match", { mode: "duel", color: "blue" });
@@ -88,6 +92,11 @@ await (await me.join("turn-based")).call("match.buy", { item: "hat" });
 (await me.call("chat.say", { text: "hi" })).listeners.toFixed();
 (await me.call("chat.count")).result.toFixed();
 me.shared.coins.toFixed();
+const named: ClanPromoteResult = await me.call("clan.promote", { rank: 2, color: "default", rights: 3 });
+const old: Result2 = await me.call("clan.promote", { rank: Rank.LEADER, color: Color.DEFAULT, rights: 0 });
+const rank: Rank = named.result, leader: RankType.LEADER = 2, rights: Rights = Rights.KICK | Rights.INVITE;
+const member: RankType.MEMBER = 2;  // wrong
+RankType.LEADER;  // wrong
 await me.call("chat.say");  // wrong
 const realm = await me.world("realm", { chunks: false });
 realm.me.fields.gold + realm.me.fields.speed + realm.me.x + realm.input("realm.hit", { target: "a" });
@@ -138,6 +147,10 @@ static class Play
         await game.ChatSay();  // wrong
         await game.ChatAny(new Map { ["any"] = turn });
         turn = (await game.ChatCount()).Result + game.Shared.Coins;
+        Task<Game.Result2Fields> old = game.ClanPromote(2, Game.ColorEnum.DarkRed, Game.RightsEnum.Kick);
+        Game.ClanPromoteResultFields named = await old;
+        isApplied = Equals(named.Result, Game.RankEnum.Leader);
+        named = await game.ChatCount();  // wrong
         turn = hat + owner;  // wrong
         var realm = await game.JoinRealm();
         turn = realm.Own.Gold + realm.AsCaveTroll(realm.World.Me).Hp + realm.InputRealmHit("a");
@@ -151,6 +164,7 @@ static class Play
 
 
 NAMES = """\
+from enum import Enum
 from typing import TypedDict
 from connserver import Context, Object, Plugin, RoomObject, shared
 
@@ -161,6 +175,15 @@ string = TypedDict(
 
 @plugin.method("shop.pay")
 def pay(ctx: Context, me: Object, self: int, fixed: int | None, method: str = "card") -> string: ...
+
+Odd = Enum("Later", {"class": 1, "CLASS": 2.5, "2 go": "é", "later_enum": (1, 2)})
+Later, AFirstResult = TypedDict("Later", {"x": int}), TypedDict("AFirstResult", {"y": int})
+
+@plugin.method("a.first")
+def first(ctx: Context, me: Object, by_key: dict[Enum("Key", "A"), Odd]) -> int: ...
+
+@plugin.method("z.last")
+def last(ctx: Context, me: Object, later: Later) -> AFirstResult: ...
 
 @plugin.method("any.room")
 def room(ctx: Context, me: Object, **more: int) -> dict[str, dict[str, bool]]: ...
@@ -177,7 +200,9 @@ def folder(tmp_path: Path) -> Path:
     config = tmp_path / "cluster.toml"
     plugin = HERE / "typed_game"
     config.write_text(f'[cluster]\nname = "t"\n[[nodes]]\nname = "n1"\n[[plugins]]\npath = "{plugin}"\n')
-    files = [str(tmp_path / name) for name in ("game.d.ts", "game_types.py", "game.gd", "Game.cs")]
+    files = [
+        str(tmp_path / name) for name in ("game.d.ts", "values.ts", "game_types.py", "game.gd", "Game.cs")
+    ]
     done = CliRunner().invoke(group, ["--cluster", str(config), "types", *files], catch_exceptions=False)
     assert done.exit_code == 0 and "room kinds: 2" in done.output, done.output
     return tmp_path
@@ -244,6 +269,9 @@ def test_any_name_produces_valid_files(tmp_path: Path) -> None:
     ]  # fmt: skip
     assert "self: int, fixed: int | None, method: str" in python
     assert "interface string2 {" in typescript and "interface string {" not in typescript
+    # The names that release 0.6.0 generates come first.
+    assert "interface Later {" in typescript and "interface AFirstResult {\n  y:" in typescript
+    assert "Later2 } }): AFirstResult2;" in typescript and "type Key = 1;" in typescript
     if MCS is None:
         pytest.skip("needs mcs for the C# file")
     (tmp_path / "Any2Room.cs").write_text(write_csharp(read_game([tmp_path]), "Any2Room"))

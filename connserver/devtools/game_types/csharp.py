@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind, World
-from connserver.devtools.game_types.shapes import unique_name
+from connserver.devtools.game_types.shapes import Enumeration, unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -150,13 +150,14 @@ def write_csharp(game: Game, name: str) -> str:
         f"/// <summary>What the plugins share of the user's own object.</summary>\n"
         f"public {shared} Shared => new {shared}(Client.Shared);",
         f"public {game_class}(Client client)\n{{\n    Client = client;\n}}",
-        *(_method(method, "Client", names) for method in game.methods),
+        *(_method(game, method, "Client", names) for method in game.methods),
         *(_join(room, names) for room in game.rooms),
         *(_join_world(world, names) for world in game.worlds),
         HELPERS,
-        *map(_room, game.rooms),
-        *map(_world, game.worlds),
-        *(_record(name, members) for name, members in records.items()),
+        *(_room(game, room) for room in game.rooms),
+        *(_world(game, world) for world in game.worlds),
+        *(_record(name, members, game.numbered_results.get(name)) for name, members in records.items()),
+        *(_enum(_name(f"{name}Enum", names), enum) for name, enum in game.enums.items()),
     ]
     return f"{HEADER % game_class}\n{_indented(_block(f'public sealed class {game_class}', parts))}\n}}\n"
 
@@ -196,7 +197,18 @@ def _parameter(preferred: str, taken: set[str]) -> str:
     return f"@{name}" if name in KEYWORDS else name
 
 
-def _record(name: str, members: tuple[Member, ...]) -> str:
+def _enum(class_: str, enum: Enumeration) -> str:
+    """Each constant has the type in which it is received, so that `Equals` works."""
+    types = {str: "string", bool: "bool", int: "long" if isinstance(enum.type, Primitive) else "double"}
+    names = {class_, "Equals"}
+    constants = (
+        f"public const {types.get(type(value), 'double')} {_name(name.lower(), names)} = {json.dumps(value)};"
+        for name, value in enum.members.items()
+    )
+    return _block(f"public static class {class_}", ["\n".join(constants)])
+
+
+def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str:
     class_ = _class(name)
     names = {class_, *RESERVED}
     fields = []
@@ -206,24 +218,27 @@ def _record(name: str, members: tuple[Member, ...]) -> str:
             shape = replace(shape, can_be_null=True)
         read = shape.read(f"Fields.Get({key})", f"Fields.{GETTERS[shape.received]}({key})")
         fields.append(f"public {shape.declared_name} {_name(member.name, names)} => {read};")
+    if numbered:
+        conversion = f"public static implicit operator {class_}({_class(numbered)} reply)"
+        fields.append(f"{conversion} => new {class_}(reply.Fields);")
     constructor = f"public readonly Map Fields;\n\npublic {class_}(Map fields)\n{{\n    Fields = fields;\n}}"
     return _block(f"public sealed class {class_}", [constructor, *(["\n".join(fields)] if fields else [])])
 
 
-def _room(room: RoomKind) -> str:
+def _room(game: Game, room: RoomKind) -> str:
     class_, shared = _room_class(room), _class(room.shared)
     names = {class_, *RESERVED}
     parts = [
         "public readonly Room Room;",
         f"public {shared} Shared => new {shared}(Room.Shared);",
         f"public {class_}(Room room)\n{{\n    Room = room;\n}}",
-        *(_method(method, "Room", names) for method in room.methods),
+        *(_method(game, method, "Room", names) for method in room.methods),
         *(_input(method, "Room", names) for method in room.methods if method.is_input),
     ]
     return _block(f"public sealed class {class_}", parts)
 
 
-def _world(world: World) -> str:
+def _world(game: Game, world: World) -> str:
     class_, own = world.class_name, _class(world.own)
     names = {class_, "World", "Own", *RESERVED}
     state = _class(world.state) if world.state else ""
@@ -233,7 +248,7 @@ def _world(world: World) -> str:
         f"public {own} Own => new {own}(World.Me.Fields);",
         *([f"public {state} {_name('state', names)} => new {state}(World.State);"] if state else []),
         f"public {class_}(WorldView world)\n{{\n    World = world;\n}}",
-        *(_method(method, "World", names) for method in world.methods),
+        *(_method(game, method, "World", names) for method in world.methods),
         *(_input(method, "World", names) for method in world.methods if method.is_input),
         *(
             "/// <summary>The entity's fields, or null if it is of another kind.</summary>\n"
@@ -261,7 +276,7 @@ def _join(room: RoomKind, names: set[str]) -> str:
     )
 
 
-def _method(method: Method, target: str, names: set[str]) -> str:
+def _method(game: Game, method: Method, target: str, names: set[str]) -> str:
     parameters, fields = _arguments(method)
     call = f"{target}.Call({json.dumps(method.name)}, {fields})"
     name = _name(method.name, names)
@@ -269,7 +284,8 @@ def _method(method: Method, target: str, names: set[str]) -> str:
         case Record("Done"):
             return f"public Task {name}({parameters}) =>\n    {call};"
         case Record(result):
-            class_ = _class(result)
+            # Programs may have variables of this `Task`, which converts to no other.
+            class_ = _class(game.numbered_results.get(result, result))
             return f"public async Task<{class_}> {name}({parameters}) =>\n    new {class_}(await {call});"
     return f"public Task<Map> {name}({parameters}) =>\n    {call};"
 

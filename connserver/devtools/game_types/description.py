@@ -6,12 +6,12 @@ import inspect
 import re
 import typing
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import UnionType
 from typing import Any, Final
 
-from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unique_name
+from connserver.devtools.game_types.shapes import ANY, Enumeration, Shapes, one_of, unique_name
 from connserver.plugin import Reply, Result
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod, RoomObject
@@ -86,13 +86,18 @@ class World:
 
 @dataclass(frozen=True, slots=True)
 class Game:
-    """A game's client-facing API. `shared` names the record that users see of their own object."""
+    """A game's client-facing API. `shared` names the record that users see of their own object.
+
+    `numbered_results` leads from a record such as `ShopBuyResult` to its former name, such as `Result2`.
+    """
 
     shared: str
     methods: tuple[Method, ...]
     rooms: tuple[RoomKind, ...]
     records: dict[str, tuple[Member, ...]]
     worlds: tuple[World, ...] = ()
+    enums: dict[str, Enumeration] = field(default_factory=dict)
+    numbered_results: dict[str, str] = field(default_factory=dict)
 
 
 def read_game(folders: Iterable[Path]) -> Game:
@@ -105,6 +110,8 @@ class _Reader:
 
     def __init__(self, table: Any) -> None:
         self._table = table
+        self._is_complete = False
+        self._numbered_results: dict[str, str] = {}
         self._classes: dict[str, str] = {}
         for kind in sorted(table.rooms):
             self._classes[kind] = unique_name(
@@ -119,6 +126,15 @@ class _Reader:
         )
 
     def read(self) -> Game:
+        """Describe the game twice. The first pass gives out the names that release 0.6.0 generates.
+
+        Clients' code uses those, so enums, named results and the like must not displace them.
+        """
+        self._describe()
+        self._is_complete = self._shapes.names_enums = True
+        return replace(self._describe(), enums=self._shapes.enums, numbered_results=self._numbered_results)
+
+    def _describe(self) -> Game:
         shapes, table = self._shapes, self._table
         shared = self._shared("User", table.kinds.by_name[table.kinds.user])
         rooms = tuple(self._room(room) for _, room in sorted(table.rooms.items()))
@@ -235,27 +251,34 @@ class _Reader:
             for parameter in declared
             if parameter.kind is not parameter.VAR_KEYWORD
         )
-        return Method(name, arguments, len(arguments) < len(declared), self._reply(hints.get("return", Any)))
+        return Method(
+            name, arguments, len(arguments) < len(declared), self._reply(name, hints.get("return", Any))
+        )
 
-    def _reply(self, returned: Any) -> Type:
+    def _reply(self, method: str, returned: Any) -> Type:
         """Return the reply type for a return annotation. A `Reply[T]` has the fields of a returned `T`."""
         origin, arguments = typing.get_origin(returned), typing.get_args(returned)
         if returned in (Reply, Result):
             return ANY
         if origin in (Reply, Result, typing.Union, UnionType):
-            return one_of(option for each in arguments for option in options_of(self._reply(each)))
-        return self._result(self._shapes.of(returned))
+            return one_of(option for each in arguments for option in options_of(self._reply(method, each)))
+        return self._result(method, self._shapes.of(returned))
 
-    def _result(self, returned: Type) -> Type:
+    def _result(self, method: str, returned: Type) -> Type:
         """Return the reply type for a return type: a map's own fields, or else a single field `result`."""
         match returned:
             case OneOf(options):
-                return one_of(map(self._result, options))
+                return one_of(self._result(method, option) for option in options)
             case MapOf() | Record() | Primitive("any") if not has_typed_keys(returned):
                 return returned
             case Primitive("null"):
                 return self._empty_result()
-        return self._shapes.add("Result", (Member("result", returned),))
+        numbered = self._shapes.add("Result", (Member("result", returned),))
+        if not self._is_complete:
+            return numbered
+        named = self._shapes.add(f"{class_name(method)}Result", numbered.members)
+        self._numbered_results[named.name] = numbered.name
+        return named
 
     def _empty_result(self) -> Type:
         """Return the type of a reply that only reports success."""

@@ -89,6 +89,11 @@ def write_gdscript(game: Game, path: str) -> str:
         f"## What the plugins share of the user's own object.\nvar shared: {shared}",
         f"func _init(of: ConnServerClient) -> void:\n\tclient = of\n\tshared = {shared}.new(of.shared)",
     ]
+    # Dictionaries, because an `enum` cannot hold strings. The suffix avoids Godot's classes, such as `Color`.
+    own += [
+        f"const {name}Enum := {json.dumps(enum.members, ensure_ascii=False)}"
+        for name, enum in game.enums.items()
+    ]
     names: list[str] = []
     calls = [_method(method, "client", names) for method in game.methods]
     calls += [_join(room, names) for room in game.rooms]

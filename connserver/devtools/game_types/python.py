@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind, World
-from connserver.devtools.game_types.shapes import unique_name
+from connserver.devtools.game_types.shapes import Enumeration, unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -33,6 +33,7 @@ Import `Client` from here instead of from connserver.client: it is the same clas
 
 from __future__ import annotations
 
+from typing import Final as _Final
 from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict, overload
 
 from connserver import client
@@ -53,13 +54,20 @@ PRIMITIVE_TYPES: Final = {
 
 def write_python(game: Game) -> str:
     """Return the module's source code."""
-    blocks = [_record(name, members) for name, members in game.records.items()]
+    blocks = [_enum(name, enum) for name, enum in game.enums.items()]
+    blocks += [_record(name, members) for name, members in game.records.items()]
     checked = [*map(_room, game.rooms), *map(_world, game.worlds), _client(game)]
     blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
     names = [f"    {room.class_name} = client.Room" for room in game.rooms]
     names += [f"    {world.class_name} = client.World" for world in game.worlds]
     blocks[-1] += "\n\nelse:\n" + "\n".join([*names, "    Client = client.Client"])
     return HEADER + "\n\n" + "\n\n\n".join(blocks) + "\n"
+
+
+def _enum(name: str, enum: Enumeration) -> str:
+    """Constants rather than an `Enum`, because the client receives plain values."""
+    constants = (f"    {member}: _Final = {_literal(value)}" for member, value in enum.members.items())
+    return f"class {name}:\n" + ("\n".join(constants) or "    pass")
 
 
 def _record(name: str, members: tuple[Member, ...]) -> str:

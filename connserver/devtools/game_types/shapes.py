@@ -1,12 +1,15 @@
-"""Converts annotations to client-side types, and gives each record a unique name."""
+"""Converts annotations to client-side types, and gives each record and enum a unique name."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Set
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from enum import Enum, EnumType
 from typing import Any, Final
 
 from connserver.protocol.annotations import (
+    Choice,
     ListOf,
     MapOf,
     Member,
@@ -19,21 +22,35 @@ from connserver.protocol.annotations import (
     read_annotation,
 )
 from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import plain_member
 
 ANY: Final = Primitive("any")
 
 
+@dataclass(frozen=True, slots=True)
+class Enumeration:
+    """An enum: the type of its plain values, and each value by its member's name in upper case."""
+
+    type: Type
+    members: dict[str, Any]
+
+
 class Shapes:
-    """Collects the members of every record in `records`, by name. No record gets a `reserved` name."""
+    """Collects the members of every record in `records`, by name. No record gets a `reserved` name.
+
+    With `names_enums`, it also collects `enums`, and the `cls` of a `Choice` of a whole enum is its name.
+    """
 
     def __init__(self, reserved: Set[str]) -> None:
         self.records: dict[str, tuple[Member, ...]] = {}
+        self.enums: dict[str, Enumeration] = {}
+        self.names_enums = False
         self._reserved = reserved
 
     def add(self, preferred: str, members: tuple[Member, ...]) -> Record:
         """Register a record. A number is appended to its name if a different record already has it."""
         others = {name for name, known in self.records.items() if known != members}
-        name = unique_name(preferred, self._reserved | others)
+        name = unique_name(preferred, self._reserved | others | self.enums.keys())
         self.records[name] = members
         return Record(name, members)
 
@@ -41,8 +58,24 @@ class Shapes:
         """Return the type for an annotation, or `any` if it cannot be determined."""
         return self._named(read_annotation(annotation))
 
+    def _add_enum(self, cls: type[Enum]) -> str:
+        enum = Enumeration(read_annotation(cls), {})
+        for name, member in cls.__members__.items():
+            # In upper case, no name is a keyword.
+            identifier = re.sub(r"\W|^(?=\d)", "_", name.upper())
+            enum.members[unique_name(identifier, enum.members.keys())] = plain_member(member)
+        others = {name for name, known in self.enums.items() if known != enum}
+        name = unique_name(cls.__name__, self._reserved | others | self.records.keys())
+        self.enums[name] = enum
+        return name
+
     def _named(self, type_: Type) -> Type:
         match type_:
+            case Choice(_, (Enum() as first, *_) as members) if self.names_enums:
+                name = self._add_enum(type(first))
+                return replace(type_, cls=name) if members == tuple(type(first)) else type_
+            case Primitive(cls=flags) if self.names_enums and isinstance(flags, EnumType):
+                self._add_enum(type_.cls)
             case Record(name, members):
                 return self.add(
                     name, tuple(replace(member, type=self._named(member.type)) for member in members)
@@ -56,7 +89,7 @@ class Shapes:
             case TupleOf(items):
                 return TupleOf(tuple(map(self._named, items)))
             case MapOf(item, key):
-                return MapOf(self._named(item), key)
+                return MapOf(self._named(item), key and self._named(key))
             case Unknown(annotation) if isinstance(annotation, type) and issubclass(annotation, Object):
                 return Primitive("reference")  # an object is sent as its id
         return type_

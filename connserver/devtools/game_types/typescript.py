@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind, World
+from connserver.devtools.game_types.shapes import Enumeration
 from connserver.protocol.annotations import (
     NO_DEFAULT,
     Choice,
@@ -38,13 +39,18 @@ PRIMITIVE_TYPES: Final = {
 _is_identifier = re.compile(r"[A-Za-z_]\w*\Z", re.ASCII).match
 
 
-def write_typescript(game: Game, module: str) -> str:
-    """Return the definitions. `module` is the file's name without its extension."""
+def write_typescript(game: Game, module: str, *, with_values: bool = False) -> str:
+    """Return the definitions. `module` is the file's name without its extension.
+
+    `with_values` adds the constants of enums, which a .d.ts file cannot provide at run time.
+    """
     lines = [
         "// Written by `cs-cluster types` from the plugins of cluster.toml. To use it:",
         f'//   import type {{ Game }} from "./{module}.js";',
         "//   const me = await Client.open<Game>(…);",
     ]
+    for name, enum in game.enums.items():
+        lines += _enum(name, enum, with_values)
     for name, members in game.records.items():
         lines += ["", f"export interface {name} {{", *(f"  {_member(member)};" for member in members), "}"]
     lines += ["", "export interface Game {", f"  shared: {game.shared};", *_methods(game.methods, "  ")]
@@ -53,6 +59,17 @@ def write_typescript(game: Game, module: str) -> str:
     if game.worlds:
         lines += ["  worlds: {", *(line for world in game.worlds for line in _world(world)), "  };"]
     return "\n".join([*lines, "}"]) + "\n"
+
+
+def _enum(name: str, enum: Enumeration, with_values: bool) -> list[str]:
+    """A TypeScript `enum` would reject plain strings, and `const enum` does not work with bundlers."""
+    values = {member: json.dumps(value) for member, value in enum.members.items()}
+    lines = ["", f"export type {name} = {_type(enum.type)};", f"export declare namespace {name} {{"]
+    lines += [*(f"  type {member} = {value};" for member, value in values.items()), "}"]
+    if with_values:
+        constants = (f"  {member}: {value}," for member, value in values.items())
+        lines += [f"export const {name} = {{", *constants, "} as const;"]
+    return lines
 
 
 def _room(room: RoomKind) -> list[str]:
@@ -127,10 +144,10 @@ def _type(type_: Type) -> str:
     match type_:
         case Primitive(name):
             return PRIMITIVE_TYPES[name]
-        case Record(name):
+        case Record(name) | Choice(cls=str(name)):
             return name
         case ListOf(item):
-            return f"({_type(item)})[]" if isinstance(item, (OneOf, Choice)) else f"{_type(item)}[]"
+            return f"({_type(item)})[]" if " | " in _type(item) else f"{_type(item)}[]"
         case TupleOf(items):
             return f"[{', '.join(map(_type, items))}]"
         case MapOf(item):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Flag, IntEnum, StrEnum, auto
 from typing import Any, Literal, NotRequired, TypedDict
 
 from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
@@ -40,6 +41,26 @@ def answer(ctx: Context, me: Player, to: str | None, text: str = "yes") -> None:
 @plugin.method("chat.count")
 def count(ctx: Context, me: Player) -> int:
     return 1
+
+
+class Rank(IntEnum):
+    MEMBER = auto()
+    LEADER = auto()
+
+
+class Color(StrEnum):
+    DARK_RED = auto()
+    default = auto()
+
+
+class Rights(Flag):
+    INVITE = auto()
+    KICK = auto()
+
+
+@plugin.method("clan.promote")
+def promote(ctx: Context, me: Player, rank: Rank, color: Color, rights: Rights) -> Rank:
+    return rank
 
 
 @plugin.method("chat.any")
