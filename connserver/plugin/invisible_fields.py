@@ -50,11 +50,12 @@ class InvisibleField(Struct, frozen=True):
                 f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}}); rooms and parts must keep their names'
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
+        cost = ". Until then, each write to such an object is slower" if "." in self.field else ""
         return (
             f"kind {self.kind}: {self.field} is no longer declared, and is now invisible. It stays "
             f"stored{where}, and reappears when you declare it again. To rename it, declare the kind with "
             f'schema={to}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
-            f'"{successor}"}}). To delete it, write dropped=["{self.field}"] instead'
+            f'"{successor}"}}). To delete it, write dropped=["{self.field}"] instead{cost}'
         )
 
 

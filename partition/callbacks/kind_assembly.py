@@ -233,7 +233,10 @@ def _migrations(plugin: Plugin, declared: KindDeclaration, *, down: bool) -> dic
         to = migration.to
         if to in migrations:
             direction = "down " if down else ""
-            migration.source.refuse(f"kind {declared.name} has two migrations {direction}to schema {to}")
+            migration.source.refuse(
+                f"kind {declared.name} has two migrations {direction}to schema {to}; give each its own "
+                "schema, or pass `renamed`, `dropped` and `converted` in one call"
+            )
         if to > declared.schema and not down:
             migration.source.refuse(
                 f"kind {declared.name} has schema={declared.schema}, and this migration leads to schema "
