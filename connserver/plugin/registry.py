@@ -126,8 +126,7 @@ class Plugin:
         """Register a subclass of `Object` as a kind (a type of persistent object).
 
         Fields, like method arguments, can have these types: `str`, `int` (within ±(2^53-1)), `float`, `bool`,
-        `bytes`, `None`, `Any`, `Ref`, `list[…]`, `dict[str, …]`, `TypedDict`, `Literal` and unions (`A | B`),
-        also through a `type` alias. A `TypedDict` cannot be generic, and no type can contain itself.
+        `bytes`, `None`, `Ref`, enums, dataclasses, dates, lists, dicts, sets, unions [and more](types.md).
         A dict key can be any string of up to 256 characters, such as a user name.
 
         * `user`: user objects have this kind. If no kind says so, it is the one with which client methods
@@ -631,6 +630,9 @@ class Plugin:
         delete the user's other data. The handler can also declare `temporary: bool`, which is true for a user
         who logged in without a name and is deleted when the last session ends. Plugins and operators can
         delete other users.
+
+        To read the user's last fields, take the object instead of the name, or besides it:
+        `def clean(ctx: Context, me: Player)`. It is a copy, so changes to it have no effect.
         """
         self.deletions.append(self._hook(function))
         return function

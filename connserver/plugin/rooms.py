@@ -117,9 +117,9 @@ def shared(
     * `roles`: only members with one of these roles see the field.
     * `at`: for fast fields, the names of the x and y coordinates in each entry. Members with a view
       (`ctx.view`) see only the entries inside it.
-    * `deadline`: the field of a room holds a time in Unix seconds, or a dict or list of such times. Cluster
-      downtime, such as a restart or crash, is added to the times that had not yet passed, and to the room's
-      timers.
+    * `deadline`: the field of a room holds Unix seconds or a `datetime`, or a dict or list of such times.
+      Cluster downtime, such as a restart or crash, is added to the times that had not yet passed, and to the
+      room's timers. A `datetime` without a time zone counts as UTC.
     * `rewind_s`: for fast fields, how many seconds of published states to keep for lag compensation
       (`ctx.rewind`), up to 2.
 

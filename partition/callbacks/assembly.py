@@ -29,6 +29,7 @@ from connserver.protocol.objects import Object
 from connserver.world import Entity, Instance, WorldState
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
+from partition.callbacks.deletion_handlers import with_last_fields
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import (
@@ -122,6 +123,7 @@ def _build(
     add_export_methods(table)
     choose_user_kind(table, listed)
     _check_visible(table, kinds)
+    table.deletions[:] = [with_last_fields(method, table) for method in table.deletions]
     check_borrowing(table)
     warn_of_missing_guards(table)
     apply_renames(listed, table)
@@ -292,7 +294,7 @@ class _Callbacks:
         signature = read_signature(
             declared.function, declared.name, declared.source, me=False, internal=internal
         )
-        if not signature.takes("user"):
+        if not (signature.takes("user") or (signature.borrows and declared in self._plugin.deletions)):
             declared.source.refuse(
                 f"{declared.name}: missing parameter `user`; {what} receives the user's name in it"
             )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field
@@ -356,6 +357,8 @@ class UserDeleted(Operation, tag="user.deleted"):
     method: str
     caller: Caller
     temporary: bool
+    last: Image | None = None
+    """The user object, if the handler takes it."""
 
 
 class ProfileChanged(Operation, tag="session.profile"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any
 
 from connserver.limits import MAX_REWIND_S
@@ -9,11 +10,11 @@ from connserver.plugin.rooms import Shared
 from connserver.protocol.annotations import (
     ListOf,
     MapOf,
-    OneOf,
     Primitive,
     Record,
     Type,
     format_annotation,
+    options_of,
     read_annotation,
 )
 
@@ -42,11 +43,22 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
 def _check_deadline(shared: Shared, type_: Type) -> None:
     if shared.fast:
         raise TypeError("`deadline` and `fast` are mutually exclusive: a deadline has to be stored")
-    while isinstance(type_, (MapOf, ListOf)):
-        type_ = type_.item
-    options = type_.options if isinstance(type_, OneOf) else (type_,)
+    options = [option for option in _item_options(type_) if not _is_datetime(option)]
     if not {Primitive("integer"), Primitive("number"), Primitive("null")}.issuperset(options):
-        raise TypeError("`deadline` needs a float, or a map or list of them")
+        raise TypeError("`deadline` needs a float or a datetime, or a map or list of them")
+
+
+def has_datetimes(deadline: Type) -> bool:
+    """Whether a field with `deadline=True` can hold datetimes."""
+    return any(map(_is_datetime, _item_options(deadline)))
+
+
+def _is_datetime(type_: Type) -> bool:
+    return isinstance(type_, Primitive) and type_.cls is datetime
+
+
+def _item_options(type_: Type) -> tuple[Type, ...]:
+    return _item_options(type_.item) if isinstance(type_, MapOf | ListOf) else options_of(type_)
 
 
 def _check_rewind(shared: Shared) -> None:

@@ -51,8 +51,8 @@ class Store(LiveObjects):
         """The objects of tracked kinds that were changed, created or deleted. The reader removes them."""
         self.changed_visible: defaultdict[int, set[str]] = defaultdict(set)
         """For `changed_entities`, at least the `Kind.visible` fields that differ."""
-        self.deleted_users: list[str] = []
-        """The login names of deleted users whose deletion handlers have not run yet."""
+        self.deleted_users: list[tuple[Object, Image]] = []
+        """The deleted users whose deletion handlers have not run yet, each with its last stored image."""
         self.shared_changes: list[SharedChange] = []
         """Changes of objects whose kind has shared fields, since the group last sent them."""
         self.previous_images: dict[int, Image | None] | None = None

@@ -480,7 +480,7 @@ class Transaction(Struct, eq=False):
             former = self._image(oid)
             tombstone = Image(oid, former.kind, former.schema, None)
             if former.kind in (USER, self._kinds.user) and self._deleted[oid].live.named:
-                store.deleted_users.append(self._deleted[oid].live.named)
+                store.deleted_users.append((self._deleted[oid].live, former))
             deleted_kind = self._kinds.by_class.get(type(self._deleted[oid].live))
             if deleted_kind is not None and deleted_kind.shared:
                 store.shared_changes.append(SharedChange(tombstone, former))

@@ -26,10 +26,12 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import plugin_warnings
 from connserver.protocol.records import pack_record
 from partition.callbacks.assembly import assemble
+from partition.callbacks.deletion_handlers import reads_last_fields
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.loader import load_plugin, packages_of
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import StoredData
+from partition.objects.shared_fields import has_datetimes
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
 from partition.versions.impact.outline import Outline, outline_of
@@ -211,6 +213,16 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         | {name: f"plugin {name} renames a kind, a method, a map or tiles" for name in table.with_renames},
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
+        }
+        | {
+            each.plugin: f"{each.name} takes the deleted user object"
+            for each in filter(reads_last_fields, table.deletions)
+        }
+        | {
+            kind.plugin: f"the deadline {name} of the room {kind.name} is a datetime"
+            for kind in kinds
+            for name in kind.deadlines
+            if has_datetimes(kind.fields[name].declared)
         }
         | {
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"

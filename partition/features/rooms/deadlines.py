@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from functools import cache
 from itertools import chain
 from math import inf
@@ -12,6 +14,7 @@ from msgspec import defstruct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
+from connserver.protocol.plain_values import to_plain
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.plugin_table import PluginTable
 from partition.features.core import Core
@@ -121,12 +124,19 @@ def _pending_times(kind: Kind, record: StoredRecord, since: float) -> list[float
     values = [getattr(record, name) for name in kind.deadlines]
     while values:
         value = values.pop()
-        if type(value) in (int, float):
-            if value > since:
-                times.append(value)
-        elif isinstance(value, dict | list):
+        if isinstance(value, dict | list):
             values += value.values() if isinstance(value, dict) else value
+        elif (time := _unix_time(value)) > since:
+            times.append(time)
     return times
+
+
+def _unix_time(value: Any) -> float:
+    """Return the time of a stored number or datetime, and -inf for other values. A naive datetime is UTC."""
+    if isinstance(value, str):
+        with suppress(ValueError):  # a former schema can have any string here
+            return datetime.fromisoformat(value).replace(tzinfo=UTC).timestamp()
+    return float(value) if type(value) in (int, float) else -inf
 
 
 def _extended(kind: Kind, field: str, value: Any, since: float, seconds: float) -> Any:
@@ -144,4 +154,11 @@ def _later(value: Any, since: float, seconds: float) -> Any:
         return {name: _later(item, since, seconds) for name, item in value.items()}
     if isinstance(value, list):
         return [_later(item, since, seconds) for item in value]
-    return value + seconds if type(value) in (int, float) and value > since else value
+    if _unix_time(value) <= since:
+        return value
+    if not isinstance(value, str):
+        return value + seconds
+    try:
+        return to_plain(datetime.fromisoformat(value) + timedelta(seconds=seconds))
+    except OverflowError:  # `datetime.max` stands for "never"
+        return value

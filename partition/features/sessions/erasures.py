@@ -25,6 +25,7 @@ from typing import ClassVar, Final
 
 from connserver.cluster.admin_api import players
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image
 from connserver.cluster.states import ErasurePhaseName
 from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
@@ -32,8 +33,8 @@ from connserver.protocol.records import field, replace
 from connserver.util.backoff import Backoff
 from partition.callbacks import policies
 from partition.callbacks.causes import new_action
+from partition.callbacks.deletion_handlers import about_deleted_user, reads_last_fields
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Erase, operator
-from partition.callbacks.invocation import about_user
 from partition.features.background.jobs import Jobs
 from partition.features.host import Host
 from partition.features.http.answers import HttpAnswers
@@ -65,6 +66,7 @@ class Erasure(StoredRecord):
     """An unfinished erasure. `handlers`: the `on_delete` handlers that have yet to succeed.
 
     `paused_at`: the ID at which phase 1 continues, while it waits for failed work.
+    `last`: the deleted user object, while one of the `handlers` takes it.
     """
 
     KIND: ClassVar[str] = "cs.erasure"
@@ -75,6 +77,7 @@ class Erasure(StoredRecord):
     phase: ErasurePhaseName = "rooms"
     handlers: list[str] = field(default_factory=list)
     paused_at: int | None = None
+    last: Image | None = None
 
 
 class _Continue(Work):
@@ -240,6 +243,9 @@ class Erasures:
         if self._outcomes.executor.wait_if_lent(user, again):
             self._await_loan(oid, user)
             return
+        store = self._outcomes.dispatcher.store
+        if user in store and not store.is_damaged(user):
+            record = replace(record, last=store.image(user))
         error = self._delete_user_object(record.name, caller)
         if error is not None:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
@@ -248,7 +254,9 @@ class Erasures:
         self._http_answers.erase(self._erased_user(oid))
         remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard, again)
         if remaining:
-            self._store(oid, replace(record, handlers=remaining))
+            readers = filter(reads_last_fields, self._outcomes.plugins.deletions)
+            last = record.last if any(method.name in remaining for method in readers) else None
+            self._store(oid, replace(record, handlers=remaining, last=last))
             if lent:
                 self._await_loan(oid, lent)
             else:
@@ -258,7 +266,7 @@ class Erasures:
         if self.purge is None:
             self._finish(oid)
         else:
-            self._store(oid, replace(record, phase="history", handlers=[]))
+            self._store(oid, replace(record, phase="history", handlers=[], last=None))
             self._problems.pop(oid, None)
             self._attempts.pop(oid, None)
             self._due[oid] = self._outcomes.now + SETTLE_S
@@ -293,7 +301,9 @@ class Erasures:
             if lent:  # the erasure waits in only one place
                 failed.append(method.name)
                 continue
-            invocation = about_user(policies.ERASURE, method, record.name, caller, temporary=False)
+            invocation = about_deleted_user(
+                policies.ERASURE, method, record.name, caller, record.last, temporary=False
+            )
             invocation.error = guarded(guard, key, method.name, method.plugin, method.version)
             outcome = self._outcomes.run(invocation, again)
             if guard is not NO_GUARD:

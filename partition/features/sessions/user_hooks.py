@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Value
+from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
 from partition.callbacks.causes import new_payment
+from partition.callbacks.deletion_handlers import about_deleted_user, reads_last_fields
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
-from partition.callbacks.invocation import about_user
 from partition.callbacks.plugin_table import Method
 from partition.callbacks.policies import COPYING_HOOK
 from partition.kernel.call_routing import CallRouter
@@ -16,6 +18,7 @@ from partition.kernel.calls import Calls
 from partition.kernel.outcomes import Outcomes
 from partition.messages.operations import CallObject, UserDeleted
 from partition.objects.kinds import USER
+from partition.objects.storing import store_new
 
 
 class UserHooks:
@@ -53,10 +56,20 @@ class UserHooks:
         """
         cause, store = outcome.caller, self._dispatcher.store
         caller = replace(SYSTEM_CALLER, action=cause.action, depth=cause.depth) if cause else SYSTEM_CALLER
-        names, store.deleted_users = store.deleted_users, []
-        for name in names:
+        users, store.deleted_users = store.deleted_users, []
+        for user, stored in users:
             for method in self._dispatcher.plugins.deletions:
-                self._on_delete(method, UserDeleted(name, method.name, caller, outcome.is_temporary_user))
+                last = self._last_image(user, stored) if reads_last_fields(method) else None
+                self._on_delete(
+                    method, UserDeleted(user.named, method.name, caller, outcome.is_temporary_user, last)
+                )
+
+    def _last_image(self, user: Object, stored: Image) -> Image:
+        """Include the changes of the handler that deleted the user, which may have paid out its gold."""
+        try:
+            return store_new(self._dispatcher.plugins.kind_of_user(), user, None).image
+        except Exception:  # the fields of a deleted object were never checked, so they can hold anything
+            return stored
 
     def _resume_on_delete(self, deleted: UserDeleted) -> None:
         if named_id(USER, deleted.name) in self._dispatcher.store:
@@ -71,8 +84,8 @@ class UserHooks:
                 self._on_delete(method, deleted, self._router.quarantined)
 
     def _on_delete(self, method: Method, deleted: UserDeleted, error: ClientError | None = None) -> None:
-        invocation = about_user(
-            COPYING_HOOK, method, deleted.name, deleted.caller, temporary=deleted.temporary
+        invocation = about_deleted_user(
+            COPYING_HOOK, method, deleted.name, deleted.caller, deleted.last, temporary=deleted.temporary
         )
         invocation.error = error
         self._outcomes.run(invocation, deleted)

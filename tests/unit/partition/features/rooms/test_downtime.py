@@ -2,15 +2,19 @@
 
 # Without `from __future__ import annotations`, because `quiz` has classes that callbacks are annotated with.
 
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Refused, RoomObject, method, shared
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import named_id
+from partition.callbacks.assembly import assemble
 from partition.features.rooms.downtime import RECONNECT_GRACE_S
 from partition.testing import TestWorld
+from partition.versions.dry_load import needed_features
 
 QUESTION_S = 10
 
@@ -128,6 +132,33 @@ def test_without_deadlines_nothing_is_stored_for_them() -> None:
     world.check()
 
 
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_deadline_can_be_a_datetime(is_empty: bool) -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.room("sale", kept_s=3600)
+    class Sale(RoomObject):
+        ends: dict[str, datetime | None] = shared({}, deadline=True)
+
+        def on_join(self, ctx: Context, member: Member) -> None:
+            past, soon = (datetime.fromtimestamp(ctx.now + seconds, UTC) for seconds in (-5, 20))
+            self.ends = self.ends or {"past": past, "soon": soon, "never": datetime.max, "unset": None}
+
+    world = TestWorld([plugin])
+    ann = world.login("ann")
+    ann.join("sale")
+    if is_empty:
+        ann.call("logout")
+    world.advance(2)
+    (before,) = (sale["ends"] for sale in world.all("sale").values())
+    world.restart(seconds=60)
+    world.advance(1)
+    (after,) = (sale["ends"] for sale in world.all("sale").values())
+    assert (after.pop("soon") - before.pop("soon")).total_seconds() == pytest.approx(60, abs=2)
+    assert after == before
+    assert needed_features(assemble([plugin]))["game"][0] == FeatureLevel.UPDATES
+
+
 def test_only_times_can_be_deadlines() -> None:
     plugin = Plugin("game", "1")
 
@@ -135,7 +166,7 @@ def test_only_times_can_be_deadlines() -> None:
     class Game(RoomObject):
         names: dict[str, str] = shared({}, deadline=True)
 
-    with pytest.raises(PluginLoadError, match="needs a float, or a map or list of them"):
+    with pytest.raises(PluginLoadError, match="needs a float or a datetime, or a map or list of them"):
         TestWorld([plugin])
     other = Plugin("game", "1")
 
