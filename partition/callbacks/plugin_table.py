@@ -23,13 +23,14 @@ from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.state import GameState
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance, WorldState
+from connserver.world import Entity, Instance
 from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.legacy import Conversions, is_server_code
-from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.callbacks.world_table import EntityKind, StateKind, WorldKind
 from partition.objects.former_forms import FormerForms
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
@@ -61,13 +62,21 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     room: str = ""
     fast: bool = False
     guard: str = ""
+    gated: bool = True
     payment: bool | Literal["refund"] = False
     step_hz: float = 0.0
     after_commit: bool = False
     unbound: Callable[..., Any] | None = None
-    """For a room: the class's own function, which takes `self` before `ctx`."""
+    """For a room or an object method: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
     """For an entity: the name of the method that `function` calls."""
+    callee: Method | None = None
+    """For a forwarder: the method that it calls; see `partition.callbacks.object_methods`."""
+
+    @property
+    def is_gated(self) -> bool:
+        """Whether gates can refuse it. They cannot refuse what a player has already paid for."""
+        return self.gated and not self.payment
 
     @property
     def is_built_in(self) -> bool:
@@ -286,6 +295,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)
     worlds: dict[str, WorldKind] = field(default_factory=dict)
+    states: dict[type[Object], StateKind] = field(default_factory=dict)
+    """Those of the game. Each world has its own, because several worlds can share a class."""
     entities: dict[type[Object], EntityKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
     interceptor: Interceptor | None = None
@@ -295,6 +306,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     deletions: list[Method] = field(default_factory=list)
     exports: list[Method] = field(default_factory=list)
     guards: dict[str, list[Method]] = field(default_factory=dict)
+    gates: list[Method] = field(default_factory=list)
     admissions: list[Method] = field(default_factory=list)
     https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
     providers: list[Provider] = field(default_factory=list)
@@ -310,6 +322,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename, which the previous release cannot load."""
+    with_object_methods: dict[str, str] = field(default_factory=dict)
+    """By plugin, a `@method` outside rooms and avatars, which release 0.6.0 ignores or refuses."""
     former_forms: dict[str, FormerForms] = field(default_factory=dict)
     """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
@@ -322,6 +336,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
     def user_kind(self) -> str:
         """The name of the kind of user objects: declared by a plugin, or the built-in "user"."""
         return self.kinds.user
+
+    @property
+    def all_states(self) -> list[StateKind]:
+        """The states of the game and of its worlds."""
+        return [*self.states.values(), *(world.state for world in self.worlds.values() if world.state)]
 
     @property
     def max_send_hz(self) -> float:
@@ -387,11 +406,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
             method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
             method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
-        elif isinstance(owner, (Entity, WorldState, Instance)):
+        elif isinstance(owner, (Entity, GameState, Instance)):
             method = self.by_function.get(getattr(callback, "__func__", None))
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject | Entity | WorldState | Instance):
+        if method is None and isinstance(owner, RoomObject | Entity | GameState | Instance):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"

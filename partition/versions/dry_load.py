@@ -214,6 +214,9 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.UPDATES: {
             name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
         }
+        | {name: f"{method} is a method of a kind" for name, method in table.with_object_methods.items()}
+        | {state.kind.plugin: f"kind {state.name} is game-wide state" for state in table.states.values()}
+        | {gate.plugin: f"{gate.name} is a gate" for gate in table.gates}
         | {
             each.plugin: f"{each.name} takes the deleted user object"
             for each in filter(reads_last_fields, table.deletions)
