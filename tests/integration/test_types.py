@@ -50,6 +50,8 @@ async def play(me: Client) -> None:
     named: ClanPromoteResult = await me.call("clan.promote", rank=2, color="default", rights=3)
     old: Result2 = await me.call("clan.promote", rank=Rank.LEADER, color=Color.DEFAULT, rights=Rights.KICK)
     Rank.KING  # wrong
+    count = me.game_state("live").shared["factor"]
+    me.game_state("live").shared["secret"]  # wrong
     await me.call("chat.say")  # wrong
     await (await me.join("lobby", history=3)).send(text="hi")
     realm = await me.world("realm", chunks=False)
@@ -97,6 +99,8 @@ const old: Result2 = await me.call("clan.promote", { rank: Rank.LEADER, color: C
 const rank: Rank = named.result, leader: RankType.LEADER = 2, rights: Rights = Rights.KICK | Rights.INVITE;
 const member: RankType.MEMBER = 2;  // wrong
 RankType.LEADER;  // wrong
+me.gameState("live").shared.factor.toFixed();
+me.gameState("live").shared.secret;  // wrong
 await me.call("chat.say");  // wrong
 const realm = await me.world("realm", { chunks: false });
 realm.me.fields.gold + realm.me.fields.speed + realm.me.x + realm.input("realm.hit", { target: "a" });
@@ -146,7 +150,7 @@ static class Play
         await game.ChatSay("hi", loud: true);
         await game.ChatSay();  // wrong
         await game.ChatAny(new Map { ["any"] = turn });
-        turn = (await game.ChatCount()).Result + game.Shared.Coins;
+        turn = (await game.ChatCount()).Result + game.Shared.Coins + game.LiveState.Factor;
         Task<Game.Result2Fields> old = game.ClanPromote(2, Game.ColorEnum.DarkRed, Game.RightsEnum.Kick);
         Game.ClanPromoteResultFields named = await old;
         isApplied = Equals(named.Result, Game.RankEnum.Leader);

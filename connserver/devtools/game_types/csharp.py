@@ -153,6 +153,11 @@ def write_csharp(game: Game, name: str) -> str:
         *(_method(game, method, "Client", names) for method in game.methods),
         *(_join(room, names) for room in game.rooms),
         *(_join_world(world, names) for world in game.worlds),
+        *(
+            f"public {_class(record)} {_name(f'{state}_state', names)} =>\n"
+            f"    new {_class(record)}(Client.GameState({json.dumps(state)}).Shared);"
+            for state, record in game.states.items()
+        ),
         HELPERS,
         *(_room(game, room) for room in game.rooms),
         *(_world(game, world) for world in game.worlds),

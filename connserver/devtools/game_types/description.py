@@ -88,6 +88,7 @@ class World:
 class Game:
     """A game's client-facing API. `shared` names the record that users see of their own object.
 
+    `states` names the record of each `GameState` that has shared fields.
     `numbered_results` leads from a record such as `ShopBuyResult` to its former name, such as `Result2`.
     """
 
@@ -96,6 +97,7 @@ class Game:
     rooms: tuple[RoomKind, ...]
     records: dict[str, tuple[Member, ...]]
     worlds: tuple[World, ...] = ()
+    states: dict[str, str] = field(default_factory=dict)
     enums: dict[str, Enumeration] = field(default_factory=dict)
     numbered_results: dict[str, str] = field(default_factory=dict)
 
@@ -128,7 +130,7 @@ class _Reader:
     def read(self) -> Game:
         """Describe the game twice. The first pass gives out the names that release 0.6.0 generates.
 
-        Clients' code uses those, so enums, named results and the like must not displace them.
+        Clients' code uses those, so enums and named results must not displace them.
         """
         self._describe()
         self._is_complete = self._shapes.names_enums = True
@@ -145,7 +147,12 @@ class _Reader:
             if not method.room and name not in chunk_methods:
                 methods.append(self._object_method(method) or self._method(name, method.function, 2))
         worlds = tuple(self._world(world) for _, world in sorted(table.worlds.items()))
-        return Game(shared, tuple(methods), rooms, shapes.records, worlds)
+        states = {
+            state.name: self._shared(class_name(state.name), state.kind)
+            for state in table.states.values()
+            if state.kind.shared
+        }
+        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states)
 
     def _world(self, world: WorldKind) -> World:
         avatar = world.avatar

@@ -98,6 +98,11 @@ def write_gdscript(game: Game, path: str) -> str:
     calls = [_method(method, "client", names) for method in game.methods]
     calls += [_join(room, names) for room in game.rooms]
     calls += [_join_world(world, names) for world in game.worlds]
+    calls += [
+        f"var {_name(f'{name}_state', names)}: {_class(record)}:\n\tget:\n"
+        f"\t\treturn {_class(record)}.new(client.game_state({json.dumps(name)}).shared)"
+        for name, record in game.states.items()
+    ]
     classes = [*map(_room, game.rooms), *map(_world, game.worlds)]
     classes += [_record(name, members) for name, members in game.records.items() if name != "Done"]
     return HEADER % path + "\n" + "\n\n".join([*own, *calls, HELPERS, *classes]) + "\n"

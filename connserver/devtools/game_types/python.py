@@ -120,7 +120,16 @@ def _client(game: Game) -> str:
         f" -> {world.class_name}: ..."
         for world in game.worlds
     ]
-    parts = [_calls(game.methods), _overloads("join", "room", joins), _overloads("world", "name", worlds)]
+    states = [
+        f"def game_state(self, name: Literal[{json.dumps(name)}], /) -> client.SharedState[{record}]: ..."
+        for name, record in game.states.items()
+    ]
+    parts = [
+        _overloads("game_state", "name", states),
+        _calls(game.methods),
+        _overloads("join", "room", joins),
+        _overloads("world", "name", worlds),
+    ]
     return f"class Client(client.Client[{game.shared}]):\n" + "\n\n".join(filter(None, parts))
 
 
@@ -164,7 +173,7 @@ def _overloads(function: str, first: str, signatures: list[str]) -> str:
 
 def _define(function: str) -> str:
     """The start of a function's definition. Only some have a reply to await."""
-    return f"def {function}" if function in ("input", "of_kind") else f"async def {function}"
+    return f"def {function}" if function in ("input", "of_kind", "game_state") else f"async def {function}"
 
 
 def _indented(text: str) -> str:
@@ -185,6 +194,8 @@ def _type(type_: Type) -> str:
             return f"dict[str, {_type(item)}]"
         case OneOf(options):
             return " | ".join(dict.fromkeys(map(_type, options)))
+        case Choice(values) if float in map(type, values):  # which a `Literal` cannot have
+            return "Any"
         case Choice(values):
             return f"Literal[{', '.join(map(_literal, values))}]"
         case Unknown():

@@ -56,6 +56,9 @@ def write_typescript(game: Game, module: str, *, with_values: bool = False) -> s
     lines += ["", "export interface Game {", f"  shared: {game.shared};", *_methods(game.methods, "  ")]
     rooms = [line for room in game.rooms for line in _room(room)]
     lines += ["  rooms: {", *rooms, "  };"]
+    if game.states:
+        states = (f"    {_key(name)}: {record};" for name, record in game.states.items())
+        lines += ["  states: {", *states, "  };"]
     if game.worlds:
         lines += ["  worlds: {", *(line for world in game.worlds for line in _world(world)), "  };"]
     return "\n".join([*lines, "}"]) + "\n"

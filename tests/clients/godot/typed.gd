@@ -26,7 +26,7 @@ func play(client: ConnServerClient) -> void:
 	game.chat_say("hi")
 	var reply := await game.clan_promote(Game.RankEnum.LEADER, Game.ColorEnum.DARK_RED, Game.RightsEnum.KICK)
 	print(Game.ClanPromoteResultFields.new(reply.result).result, Game.Result2Fields.new(reply.result).result)
-	print(duel.shared.ends + game.shared.coins)
+	print(duel.shared.ends + game.shared.coins + game.live_state.factor)
 	var realm := await game.join_realm()
 	for entity: ConnServerEntity in realm.world.entities.values():
 		if realm.as_cave_troll(entity).hp < realm.own.gold + realm.state.wave:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Flag, IntEnum, StrEnum, auto
 from typing import Any, Literal, NotRequired, TypedDict
 
-from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
+from connserver import Context, GameState, Member, Object, Plugin, Ref, RoomObject, method, shared
 from connserver.world import Avatar, Entity, TileMap, World, WorldState, nearby, own
 
 plugin = Plugin("typed", version="1")
@@ -56,6 +56,12 @@ class Color(StrEnum):
 class Rights(Flag):
     INVITE = auto()
     KICK = auto()
+
+
+@plugin.state("live")
+class Live(GameState):
+    factor: int = shared(1)
+    secret: int = 0
 
 
 @plugin.method("clan.promote")
