@@ -114,6 +114,9 @@ def test_friends_agree(seed: int) -> None:
     assert seen == {
         (owner, name): name not in offline if (name, owner) in seen else None for owner, name in seen
     }
+    for stored in world.all("friends-list").values():
+        for sender in stored["requests"]:
+            assert (sender, stored["owner"]) in seen and (stored["owner"], sender) not in seen
 
 
 def test_chat_follows_names_and_an_erasure_leaves_nothing(seed: int) -> None:

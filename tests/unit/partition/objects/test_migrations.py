@@ -6,6 +6,7 @@ import pytest
 
 from connserver import Context, Object, Plugin, transient
 from connserver.errors import PluginLoadError
+from connserver.plugin.invisible_fields import InvisibleField
 from partition.callbacks.assembly import assemble
 from partition.testing import Client, TestWorld
 
@@ -217,3 +218,14 @@ def test_a_migration_that_raises_is_named_with_its_object(world: TestWorld) -> N
     traceback = world.incidents[str(reply["incident"])]
     assert f"purse: migrate('player', to=2) failed on {ann.oid}: KeyError: 'coins'" in traceback
     assert "coins_become_gold" in traceback
+
+
+def test_two_migrations_to_one_schema_are_refused_with_a_remedy() -> None:
+    plugin = second()
+    plugin.migrate("player", to=2, dropped=["nick"])
+    with pytest.raises(PluginLoadError, match="two migrations to schema 2; give each its own schema"):
+        assemble([plugin])
+
+
+def test_the_warning_about_an_invisible_key_names_its_cost() -> None:
+    assert "each write to such an object is slower" in str(InvisibleField("player", "cards.*.seen", 1, 1))
