@@ -89,10 +89,20 @@ def write_gdscript(game: Game, path: str) -> str:
         f"## What the plugins share of the user's own object.\nvar shared: {shared}",
         f"func _init(of: ConnServerClient) -> void:\n\tclient = of\n\tshared = {shared}.new(of.shared)",
     ]
+    # Dictionaries, because an `enum` cannot hold strings. The suffix avoids Godot's classes, such as `Color`.
+    own += [
+        f"const {name}Enum := {json.dumps(enum.members, ensure_ascii=False)}"
+        for name, enum in game.enums.items()
+    ]
     names: list[str] = []
     calls = [_method(method, "client", names) for method in game.methods]
     calls += [_join(room, names) for room in game.rooms]
     calls += [_join_world(world, names) for world in game.worlds]
+    calls += [
+        f"var {_name(f'{name}_state', names)}: {_class(record)}:\n\tget:\n"
+        f"\t\treturn {_class(record)}.new(client.game_state({json.dumps(name)}).shared)"
+        for name, record in game.states.items()
+    ]
     classes = [*map(_room, game.rooms), *map(_world, game.worlds)]
     classes += [_record(name, members) for name, members in game.records.items() if name != "Done"]
     return HEADER % path + "\n" + "\n\n".join([*own, *calls, HELPERS, *classes]) + "\n"
