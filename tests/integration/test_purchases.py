@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from connserver.client import Client, Refused
+from connserver.client import Client, ClientError
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.providers.apple import AppleServer
@@ -130,7 +130,7 @@ async def insist(client: Client, method: str, **fields: Any) -> Any:
     while True:
         try:
             return await client.call(method, **fields)
-        except Refused as refused:
+        except ClientError as refused:
             if refused.code == "already_redeemed":
                 return None
             assert refused.code == "provider_unavailable" or refused.error == "timeout", refused
