@@ -71,6 +71,10 @@ match.shared.seed;  // wrong
 match.on("pawns", ({ key, value, old }) => { const at: number = value?.x ?? old!.x; key.trim(); });
 match.on("ends", ({ value }) => value!.toFixed());
 match.on("pans", () => 0);  // wrong
+const live = new Client<Omit<Game, "states"> & { states: { live: { price: number } } }>("", { build: 7 });
+live.gameState("live").on("price", ({ value }) => value!.toFixed());
+live.gameState("life");  // wrong
+new Client("", { onturnedaway: ({ code }) => code.trim() }).gameState("any").shared.thing;
 await match.call("match.steer", { dx: 1, dy: 0 });
 await match.call("match.steer", { dx: "1", dy: 0 });  // wrong
 await match.call("match.ster", { dx: 1, dy: 0 });  // wrong
