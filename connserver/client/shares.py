@@ -179,6 +179,7 @@ class SharedState(Shares[S]):
     Example:
 
         live = me.game_state("live")
+        print(live.shared)
         live.on("news", lambda change: print(change.value))
     """
 
