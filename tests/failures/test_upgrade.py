@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from connserver.client import Client, ClientError
+from connserver.client import Client, ClientError, SyncClient
 from connserver.cluster.admin_api.status import UPGRADE_RESTARTS
 from connserver.cluster.release import release
 from connserver.supervisor.task_file import running_task
@@ -24,7 +24,9 @@ from tests.failures.faults import Fault
 from tests.failures.judge import Thresholds
 from tests.failures.nodes import ROOT, Node, World, new_world, until
 from tests.failures.releases import NEXT_FORMAT, NEXT_SCHEMA, make_next, run, start, upgrade
+from tests.support import states
 from tests.support.cluster import wait_for
+from tests.support.plugin_folders import plugin_folder
 from tests.support.voices import login, names_in_groups
 
 pytestmark = pytest.mark.integration
@@ -144,6 +146,31 @@ def test_an_upgrade_from_the_last_release_under_load_loses_nothing(tmp_path: Pat
     plugin = Release.shared(RELEASES[-1]).folder / "tests/failures/plugin"
     with running_last_release(tmp_path, plugin) as world:
         loses_nothing(world, UpgradeFromRelease({}))
+
+
+@pytest.mark.ci
+def test_states_work_during_and_after_an_upgrade(tmp_path: Path) -> None:
+    game = plugin_folder(tmp_path / "game", "game", states.CASTLE)
+    with running_last_release(tmp_path, game) as cluster, ExitStack() as stack:
+        addresses = [f"{host}:{port}" for host, port in cluster.gateways]
+        clients = [stack.enter_context(SyncClient(*addresses, user=name)) for name in "abcd"]
+        worlds = [client.world("castle") for client in clients]
+        for world in worlds:
+            world.call("castle.follow", party=[each.me.id for each in worlds])
+        states.play(worlds, 1)
+        for number, node in enumerate(cluster.nodes.values(), 2):
+            node.python = sys.executable
+            upgrade(node, {})
+            wait_for(
+                "a primary of each release", lambda: {*cluster.primaries().values()} == {"n1", "n2"}, 120
+            )
+            states.play(worlds, number)
+        plugin_folder(game, "game", states.CASTLE + states.SHOP, "1.1")
+        assert "upgrade --finish" in node.run("plugin", "reload", "game").stderr
+        run(node, "upgrade", "--finish")
+        run(node, "plugin", "reload", "game")
+        states.play(worlds, 5)
+        assert [client.call("shop.price")["result"] for client in clients] == [1] * 4
 
 
 async def trade_during_upgrade(world: World, gate: Path) -> dict[str, Counter[str]]:

@@ -13,22 +13,10 @@ from connserver.client import SyncClient
 from tests.support.cluster import PATIENT, new_cluster, wait_for
 from tests.support.console_page import Page
 from tests.support.plugin_folders import plugin_folder
+from tests.support.states import SHOP
 from tests.support.voices import names_in_groups
 
 pytestmark = pytest.mark.integration
-
-GAME = """
-from connserver import GameState, shared
-
-@plugin.state("live")
-class Live(GameState):
-    price: int = shared(1)
-    cost: int = 3
-
-@plugin.method("shop.price")
-def price(ctx: Context, me: Object) -> int:
-    return ctx.state(Live).price
-"""
 
 
 def test_edits_reach_all_handlers_and_clients(tmp_path: Path) -> None:
@@ -40,7 +28,7 @@ def test_edits_reach_all_handlers_and_clients(tmp_path: Path) -> None:
         cluster.ask("object", "put", "live:live", f'{{"price": {price}}}')
         expect(price=price, **others)
 
-    game = plugin_folder(tmp_path, "game", GAME)
+    game = plugin_folder(tmp_path, "game", SHOP)
     with new_cluster(nodes=1, groups=2, plugins=[game], more=PATIENT) as cluster, ExitStack() as stack:
         address = "{}:{}".format(*cluster.up().gateways[0])
         clients = [
@@ -62,7 +50,7 @@ def test_edits_reach_all_handlers_and_clients(tmp_path: Path) -> None:
         gateway = next(row for row in cluster.status()["processes"] if row["role"] == "gateway")
         os.kill(gateway["pid"], signal.SIGKILL)
         put(6)
-        plugin_folder(tmp_path, "game", GAME.replace("= 3", "= shared(3)"), "1.1")
+        plugin_folder(tmp_path, "game", SHOP.replace("= 3", "= shared(3)"), "1.1")
         cluster.ask("plugin", "reload", "game")
         put(7, cost=3)
         cluster.ask("plugin", "rollback", "game")
