@@ -254,7 +254,7 @@ def method(
 ) -> Callable[[F], F]:
     """Declare a method of a room, an avatar or any other kind that clients can call.
 
-    In a room it is `def steer(self, ctx, member, dx: int)`, and the client names the room in the field `room`.
+    In a room it is `def steer(self, ctx, member, dx: int)`, and the client names the room in `room`.
     In [other kinds](objects.md) it is `def bid(self, ctx, caller: Player, gold: int)`, and the client names
     the object in a field that is called like the kind. The optional `caller` borrows the player who calls.
 

@@ -63,7 +63,7 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
             report(
                 callback.source,
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in a "
-                "class, write @method(…) for clients, and in a room @every(…), or nothing for timers and calls",
+                "class, write @method(…) for clients; in a room, @every(…), or nothing for timers and calls",
             )
 
 

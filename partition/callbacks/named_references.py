@@ -44,7 +44,7 @@ def _resolve(kinds: Mapping[str, tuple[str, type[Object]]], text: str, targets: 
     classes = tuple(each for each in targets if isinstance(each, type) and issubclass(each, Object))
     if not (name and kind in kinds and issubclass(kinds[kind][1], classes or Object)):
         raise ValueError(
-            f"{text[:40]!r} is not an object id: use 16 hex digits, partition:local, or KIND:NAME with a kind "
+            f"{text[:40]!r} is not an object id: use 16 hex digits, partition:local, or KIND:NAME of a kind "
             "that this argument accepts"
         )
     return named_id(kinds[kind][0], name)

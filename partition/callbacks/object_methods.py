@@ -31,6 +31,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world import Avatar, Entity, Instance
 from partition.callbacks.arguments import NAME_ARGUMENT, Parameter, Signature, argument
+from partition.callbacks.class_methods import calling
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Call
 from partition.callbacks.kind_assembly import require_defaults
@@ -38,7 +39,6 @@ from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.signatures import read_room_signature, read_signature
-from partition.callbacks.class_methods import calling
 from partition.objects.kinds import Kind
 
 CALLER: Final = "caller"

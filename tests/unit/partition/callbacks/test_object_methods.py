@@ -248,7 +248,7 @@ RENAMED_ARGUMENT = "gold: int) -> int:", "coins: int) -> int:\n        gold = co
 RENAMED_KIND = 'plugin.migrate(kinds={"clan": "guild"})', ('kind("clan")', 'kind("guild")')
 
 
-@pytest.mark.filterwarnings("ignore:.*(?i:client)")
+@pytest.mark.filterwarnings("ignore:.*client")
 @pytest.mark.parametrize(
     ("migration", "edit"),
     [
