@@ -93,7 +93,10 @@ class Attack:
         self.harm: list[str] = []
         self.accepted: list[Callable[[], bool]] = []
         """Hostile actions that have succeeded."""
-        self._functions = {method.name: method.function for method in stage.cluster.plugins.client_methods()}
+        self._functions = {
+            method.name: method.unbound if method.callee else method.function
+            for method in stage.cluster.plugins.client_methods()
+        }
         self._start = stage.cluster.checkpoint()
         self._objects = self._game_objects()
         self._is_pristine = False
@@ -220,7 +223,7 @@ def targets_of(game: str, stage: Stage) -> Iterator[Target]:
         rooms = [method.room] if method.room in plugins.worlds else rooms
         fixed = (("room", rooms[0] if rooms else ""),) if method.room else ()
         fixed += (*stage.undeclared.get(method.name, {}).items(),)
-        handler = inspect.unwrap(method.function).__code__
+        handler = inspect.unwrap((method.callee or method).function).__code__
         is_sampled = game != FULL_GAME and Path(handler.co_filename).is_relative_to(PARTS)
         yield Target(method.name, method.signature.parameters, method.signature.rest, fixed, is_sampled)
     for kind in plugins.rooms.values():

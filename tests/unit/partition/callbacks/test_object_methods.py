@@ -352,7 +352,7 @@ def test_mistakes_are_refused_at_load(code, message):
 
 REFERENCES = """
 from connserver.parts import Blocks
-Blocks(plugin)
+Blocks(plugin, "blocks")
 
 @dataclass
 class Pact:
