@@ -10,17 +10,19 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime, timedelta
 from random import Random
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
-from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 
+if TYPE_CHECKING:
+    from connserver.plugin.state import GameState
+
 K = TypeVar("K", bound=Object)
-G = TypeVar("G", bound=GameState)
+G = TypeVar("G", bound="GameState")
 
 Target = Object | Ref[Object] | str | int
 """Identifies an object: the object itself, a `Ref`, or its ID as an integer or 16 hex digits."""
@@ -105,6 +107,14 @@ class Context(ABC):
 
         The result contains the roles granted with `cs-cluster user role` and, while the user is logged in,
         the roles from the user's logins. Raises `WrongPartition` for a user in another partition.
+        """
+
+    @property
+    @abstractmethod
+    def build(self) -> int:
+        """The [build number](gate.md#builds) that the calling client has sent, or 0.
+
+        It is also 0 in inputs, and in the hooks of rooms and avatars. A modified client can send any number.
         """
 
     @property
