@@ -18,6 +18,6 @@ def test_an_undo_reverses_the_object_and_the_caller(postgres):
             since = moment(world)
             assert player.call("clan.cheer", to="clan:owls")["status"] == 0
             assert player.call("clan.donate", clan="clan:owls", gold=30)["result"] == 31
-            assert player.call("clan.found", title="larks")["status"] == 0
+            assert player.call("clan.found", title="owls")["status"] == 0
             undos.execute(undos.plan(player.user, since))
             assert (world.all("clan"), world.all("player")) == before

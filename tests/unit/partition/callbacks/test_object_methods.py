@@ -230,7 +230,9 @@ def test_later_calls_wait_for_a_borrowing_method_and_no_longer():
     world, ann = start()
     with world.hold():
         ann.start("clan.found", title="owls")
+        ann.start("ping")  # which the loan alone would not delay
         reply = ann.start("clan.mine")
+        assert len(ann.unanswered) == 3
     assert not ann.unanswered
     assert reply()["result"] == f"{ann.user} of owls"
 
