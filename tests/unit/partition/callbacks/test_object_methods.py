@@ -230,7 +230,9 @@ def test_later_calls_wait_for_a_borrowing_method_and_no_longer():
     world, ann = start()
     with world.hold():
         ann.start("clan.found", title="owls")
+        ann.start("ping")  # which the loan alone would not delay
         reply = ann.start("clan.mine")
+        assert len(ann.unanswered) == 3
     assert not ann.unanswered
     assert reply()["result"] == f"{ann.user} of owls"
 
@@ -248,7 +250,7 @@ RENAMED_ARGUMENT = "gold: int) -> int:", "coins: int) -> int:\n        gold = co
 RENAMED_KIND = 'plugin.migrate(kinds={"clan": "guild"})', ('kind("clan")', 'kind("guild")')
 
 
-@pytest.mark.filterwarnings("ignore:.*(?i:client)")
+@pytest.mark.filterwarnings("ignore:.*client")
 @pytest.mark.parametrize(
     ("migration", "edit"),
     [
@@ -352,7 +354,7 @@ def test_mistakes_are_refused_at_load(code, message):
 
 REFERENCES = """
 from connserver.parts import Blocks
-Blocks(plugin)
+Blocks(plugin, "blocks")
 
 @dataclass
 class Pact:
