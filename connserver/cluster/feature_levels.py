@@ -55,8 +55,8 @@ class FeatureLevel(IntEnum):
     in the history.
     """
     UPDATES = 9
-    """Migrations of types and arguments, discarded work, prizes that wait for failed scores, and the
-    segments of the history."""
+    """Migrations of types and arguments, discarded work, prizes that wait for failed scores, the segments of
+    the history, game states, gates, searches, methods of any kind, and friend requests."""
 
 
 KNOWN: Final = max(FeatureLevel)

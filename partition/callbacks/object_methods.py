@@ -31,6 +31,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world import Avatar, Entity, Instance
 from partition.callbacks.arguments import NAME_ARGUMENT, Parameter, Signature, argument
+from partition.callbacks.checks import require_read_only
 from partition.callbacks.class_methods import calling
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Call
@@ -231,9 +232,7 @@ class _ObjectMethod:
             _, keywords = signature.decoded((), {each.name: arguments[each.name] for each in parameters})
             chosen = function(ctx, me, **keywords)
             reason = f"the `target` of {label} must not change or send anything; do that in the method"
-            if ctx.effects:
-                raise ValueError(reason)
-            ctx.transaction.refuse_changes(reason)
+            require_read_only(ctx, reason)
             if chosen in (None, ""):
                 raise ClientError("not_found", f"{label}: there is no such {cls.__name__}")
             chosen = chosen.ref if isinstance(chosen, Object) else chosen

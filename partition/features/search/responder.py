@@ -12,6 +12,7 @@ from connserver.protocol.ids import partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
 from partition.callbacks import policies
+from partition.callbacks.checks import require_read_only
 from partition.callbacks.context import RunContext
 from partition.callbacks.invocation import Invocation, missing_method
 from partition.callbacks.plugin_table import Method
@@ -118,9 +119,7 @@ class Responder:
             except PluginLoadError:
                 return None  # one unreadable object must not fail everybody's searches
             item = finished(getattr(live, name)(context))
-            if context.effects:
-                raise ValueError(read_only)
-            context.transaction.refuse_changes(read_only)
+            require_read_only(context, read_only)
             return {"item": item}
 
         version = self._core.dispatcher.plugins.plugins[kind.plugin]
