@@ -141,7 +141,9 @@ class PluginCommands:
             self._refuse(message, Retryable(reason))
 
     def complete_indexes(self) -> None:
-        """Build the search indexes of a state that has been loaded. Only searches wait for that."""
+        """Build the search indexes in the background, as far as they fit. Only searches wait for that."""
+        if self._memory is not None and self._memory.is_nearly_exhausted():
+            return
         backup = self._backup()
         if backup is not None and backup.store.read_search_indexes(INDEX_BATCH_OBJECTS):
             self._loop.call_soon(self.complete_indexes)
@@ -170,6 +172,7 @@ class PluginCommands:
         if backup is not None and self._active() is None:
             backup.store.bind(kinds)
             free_unloaded_plugins()
+        self.complete_indexes()
         self._imported -= self._versions.current.plugin_set.digests  # the preload needs no second collection
         self._log_plugin_set("plugins.followed")
         self._changed()
@@ -276,7 +279,7 @@ class PluginCommands:
         memory, started = self._memory if command else None, self._loop.time()
         while (backup := self._backup()) is not None and (
             backup.store.read_indexes(kinds, INDEX_BATCH_OBJECTS)
-            or backup.store.read_search_indexes(INDEX_BATCH_OBJECTS, kinds)
+            or (command is not None and backup.store.read_search_indexes(INDEX_BATCH_OBJECTS, kinds))
         ):
             if memory is not None and memory.is_nearly_exhausted():
                 raise PluginLoadError(

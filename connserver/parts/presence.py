@@ -25,6 +25,8 @@ from connserver.plugin.context import Target
 
 MAX_FRIENDS: Final = 2000
 MAX_REQUESTS: Final = 100
+MAX_NOTICES, NOTICES_S = 40, 600.0
+"""Strangers can cause this many events in this time, so that they cannot push out a player's other events."""
 MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
 
@@ -69,6 +71,8 @@ class Presence(Part):
         owner: str
         friends: list[Friend] = []  # noqa: RUF012  # copied for each object
         requests: list[str] = []  # noqa: RUF012  # login names, the oldest first
+        notices: int = 0
+        notices_since: float = 0.0
 
         def friend_names(self) -> list[str]:
             return [friend["name"] for friend in self.friends]
@@ -77,8 +81,14 @@ class Presence(Part):
             return [*self.friend_names(), *self.requests]
 
         def set_request(self, ctx: Context, sender: str, *, pending: bool) -> None:
-            if pending != (sender in self.requests):
-                (self.requests.append if pending else self.requests.remove)(sender)
+            if pending == (sender in self.requests):
+                return
+            (self.requests.append if pending else self.requests.remove)(sender)
+            if abs(ctx.now - self.notices_since) >= NOTICES_S:
+                self.notices, self.notices_since = 0, ctx.now
+            is_own_answer = ctx.user_name == self.owner
+            self.notices += not is_own_answer
+            if is_own_answer or self.notices <= MAX_NOTICES:
                 event = f"{self.PART.name}.requests_changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=sender, pending=pending)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, TypedDict
 
@@ -27,16 +28,18 @@ class ProfileSearch(Part):
         self._card, self._list_player = card, list_player
         super().__init__(plugin, name)
 
-    @part.method("search", rate_hz=4)
+    @part.method("search", rate_hz=8)
     def _search(
         self, ctx: Context, me: Object, prefix: str, after: str | None = None
     ) -> Reply[Page[FoundPlayer]]:
-        where = {"listed_as starts": prefix.lstrip()}
+        if not after:
+            self._start_sweep(ctx)
+        where = {"listed_as starts": re.sub(r"\s+", " ", prefix.lstrip())}
         return ctx.objects.search(
             self._card, where=where, order_by="listed_as", after=after, show=self._card.found
         )
 
-    # The first login starts one sweep, which lists the players from before the game had a search.
+    # The first login or search starts one sweep, which lists the players from before this feature.
 
     @part.kind("sweep", undo="skip")
     class _Sweep(Object):
@@ -45,7 +48,10 @@ class ProfileSearch(Part):
     @part.hook("list-newcomer", "on_join")
     def _on_join(self, ctx: Context, me: Object) -> None:
         if self._list_player(ctx, me):
-            ctx.call(ctx.objects.named(self._Sweep, self.name), self._claim, then=self._list_everyone)
+            self._start_sweep(ctx)
+
+    def _start_sweep(self, ctx: Context) -> None:
+        ctx.call(ctx.objects.named(self._Sweep, self.name), self._claim, then=self._list_everyone)
 
     @part.internal("claim-sweep", create=True)
     def _claim(self, ctx: Context, me: _Sweep) -> bool:

@@ -86,7 +86,7 @@ class Profiles(Part):
         picture: str = ""
         login_name: str = ""  # from the claims of the last login
         login_picture: str = ""
-        listed_as: str | None = None  # the display name, once a search has needed it
+        listed_as: str | None = None  # the display name, for searches
 
         def profile(self) -> dict[str, str]:
             return {
@@ -114,8 +114,7 @@ class Profiles(Part):
         return is_new
 
     def _publish(self, ctx: Context, me: Object, card: Card) -> None:
-        if card.listed_as is not None:  # also while the search is switched off
-            self._list_player(ctx, me)
+        card.listed_as = card.profile()["name"]  # also without a search, which a rollback may have removed
         ctx.update_profile(me)
 
     @part.hook("logged-in", "on_join")

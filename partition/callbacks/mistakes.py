@@ -63,8 +63,9 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
         if next(iter(parameters_of(callback.function)), "") == "self":
             report(
                 callback.source,
-                f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in a "
-                "class, write @method(…) for clients; in a room, @every(…), or nothing for timers and calls",
+                f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; move it "
+                "out, as (ctx, me, …), or write @method(…) if clients may call it; in a room, @every(…), or "
+                "nothing for timers and calls",
             )
 
 

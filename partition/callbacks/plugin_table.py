@@ -422,6 +422,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
             remedy = "declare it with @plugin.internal"
             if name in self.methods or hasattr(owner, "plugin"):
                 remedy += ", or if it belongs to a part, call that directly, as in friends.add(ctx, me, name)"
+            elif any(hasattr(cls, name) for cls in self.kinds.by_class):
+                remedy += ", as a function (ctx, me, …) outside its class"
             raise TypeError(f"{name} is not an internal method of an attached plugin; {remedy}")
         return method
 

@@ -76,10 +76,10 @@ def checked_search(
 def form_of(kind: Kind, paths: Iterable[str]) -> list[int]:
     """Return the schema, and the checksums of these paths' fields. Any migration changes one of them."""
     roots = (kind.fields.get(path.partition(".")[0]) for path in paths)
-    return [kind.schema, *(kind.checksum(field) for field in roots if field is not None)]
+    return [kind.schema, *(0 if field is None else kind.checksum(field) for field in roots)]
 
 
 def bad_cursor() -> ClientError:
     """Return the error for a value of `after` that cannot be used."""
-    reason = "`after` must be the `next` of a page in the same order; begin again without it"
+    reason = "`after` is no `next` of a search in this order, or the game was updated; begin again without it"
     return ClientError("bad_argument", reason, code="bad_cursor")

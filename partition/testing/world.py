@@ -194,19 +194,22 @@ class TestWorld:
             raise error_of(answer)
         return client
 
-    def guest(self, device: str, *, user: str = "", address: str = "") -> Client:
+    def guest(self, device: str, *, user: str = "", address: str = "", build: int = 0) -> Client:
         """Log in with a device key, like a client that opens with `keep` in a game with `Accounts`.
 
         * `device`: any label. The same label gives the same key, and therefore the same player.
         * `user`: the player's login name, if the device has signed in to another account.
         * `address`: the client's IP address, for `ctx.address`.
+        * `build`: the client's version, for `ctx.build`.
 
         Example:
 
             phone = world.guest("phone")
             assert world.guest("phone").user == phone.user != world.guest("tablet").user
         """
-        return self.login(user, address=address, token=f"key-{sha256(device.encode()).hexdigest()}")
+        return self.login(
+            user, address=address, build=build, token=f"key-{sha256(device.encode()).hexdigest()}"
+        )
 
     def _apart(self, user: str, client: Client) -> str:
         if len(self._cluster.groups) == 1:

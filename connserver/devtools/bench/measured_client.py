@@ -13,6 +13,7 @@ from connserver.config import Endpoint
 from connserver.devtools.bench.job import Job
 from connserver.devtools.bench.reporter import Reporter
 from connserver.errors import ClientError
+from connserver.limits import LARGEST_INTEGER
 from connserver.protocol.model import Message
 
 
@@ -22,7 +23,7 @@ class MeasuredClient(Client[Message]):
     def __init__(self, job: Job, number: int, reporter: Reporter) -> None:
         first = number % len(job.addresses)
         addresses = [*job.addresses[first:], *job.addresses[:first]]
-        super().__init__(*[f"ws://{Endpoint(host, port)}" for host, port in addresses])
+        super().__init__(*[f"ws://{Endpoint(host, port)}" for host, port in addresses], build=LARGEST_INTEGER)
         fields = job.logins[number % len(job.logins)]
         self._credentials: Message = json.loads(json.dumps(fields).replace("%n", str(number)))
         self._reporter = reporter

@@ -70,6 +70,6 @@ class Cursors:
 
 
 def _scope(search: Search) -> list[bytes]:
-    """A position means nothing in another order, or after a migration."""
+    """A position means nothing in another order, or after a migration of the kind or of that field."""
     selection = search.selection
-    return [f"{search.kind} {search.form[0]} {selection.order} {selection.descending}".encode()]
+    return [f"{search.kind} {search.form[:2]} {selection.order} {selection.descending}".encode()]

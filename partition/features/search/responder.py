@@ -89,7 +89,10 @@ class Responder:
         self, question: SearchPartitions, kind: Kind, matches: Matches
     ) -> Generator[None, None, Matches]:
         search, index = question.search, self._store.search_index(kind)
-        while index.build(BUILD_STEP_OBJECTS):
+        while not index.is_complete:
+            if (memory := self._core.dispatcher.memory) is not None and memory.is_nearly_exhausted():
+                raise memory.refusal(f"the search index of the kind {kind.name}")
+            index.build(BUILD_STEP_OBJECTS)
             yield
         show, partitions = self._method(kind, search.show), range(question.first, question.last + 1)
         rows: list[tuple[bytes, bytes]] = []

@@ -53,6 +53,7 @@ class SearchIndex:
         self.orders = {names: SortedKeys() for names in (*zip(self.paths), *kind.search)}
         self.converted: set[str] = set()
         """The paths at which a migration has changed a value."""
+        self.is_complete = False
         self._images = images
         self._roots = frozenset(path.root for path in self.paths.values())
         self._decode = _decoder(self._roots)
@@ -92,6 +93,7 @@ class SearchIndex:
         while count > 0:
             self._unread = self._unread or {image.oid: image for image in next(self._batches, ())}
             if not self._unread:
+                self.is_complete = True
                 return False
             oid, image = self._unread.popitem()
             if partition_of(oid) in self._partitions:

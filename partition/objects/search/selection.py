@@ -32,7 +32,7 @@ from partition.objects.search.sorted_keys import SortedKeys
 
 
 class Selection(Record):
-    """`ranges` has the keys of each path, also of `order`. `equal` has the encoded values of equalities."""
+    """`ranges` has the keys of each path, `order` first. `equal` has the encoded values of equalities."""
 
     ranges: dict[str, KeyRange]
     equal: dict[str, bytes]

@@ -210,7 +210,11 @@ class Scan:
             invisible=sorted(invisible, key=lambda field: field.kind),
             warnings=sorted(set(self._one_way_warnings())),
             client_breaks=list(dict.fromkeys(self._comparison.client_breaks)),
-            canary_impacts=[*self._work.canary_impacts(), *self._stalled_transactions()],
+            canary_impacts=[
+                *self._work.canary_impacts(),
+                *self._stalled_transactions(),
+                *self._stalled_searches(),
+            ],
             has_new_migrations=bool(Counter(self._new.migrations) - Counter(self._old.migrations)),
             declarations=self._remembered().packed(),
         )
@@ -230,6 +234,17 @@ class Scan:
                 slots.get(key, each).shape != each.shape for key, each in new.shape.slots.items()
             ):
                 text = f"Until all groups have this version, transactions may fail to borrow a {name}."
+                yield Impact(text, "kind", 1)
+
+    def _stalled_searches(self) -> Iterator[Impact]:
+        for kind in self._table.kinds.searchable():
+            old, new = self._old.kinds.get(kind.name), self._new.kinds[kind.name]
+            roots = {path.partition(".")[0] for entry in kind.search for path in entry}
+            if old is not None and (
+                old.schema != new.schema
+                or any(old.shape.slots.get(root) != new.shape.slots.get(root) for root in roots)
+            ):
+                text = f"Until all groups have this version, searches for a {kind.name} may fail."
                 yield Impact(text, "kind", 1)
 
     def _one_way_warnings(self) -> Iterator[str]:

@@ -195,3 +195,14 @@ def test_nothing_new_is_stored_during_an_upgrade(world: TestWorld) -> None:
     ann.call("friends.add", name="bob")
     assert requests(bob) == []
     assert ann.call("game.pair", name="bob")["code"] == "upgrading"
+
+
+def test_a_stranger_cannot_flood_a_player_with_events(world: TestWorld, monkeypatch) -> None:
+    monkeypatch.setattr(presence, "MAX_NOTICES", 2)
+    ann, bob = world.login("ann"), world.login("bob")
+    for method in ("add", "remove", "add"):
+        ann.call(f"friends.{method}", name="bob")
+    assert len(request_events(bob)) == 2 and requests(bob) == ["ann"]
+    world.advance(presence.NOTICES_S)
+    ann.call("friends.remove", name="bob")
+    assert request_events(bob) == [("ann", False)]

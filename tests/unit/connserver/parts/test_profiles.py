@@ -174,6 +174,7 @@ def test_a_search_finds_current_names_also_of_players_from_before_it() -> None:
     assert found("SHA") == ["shane", "ann", "shaun"]
     world.use(game(False))
     ann.call("profile.set", name="Owl")
+    world.login("zoe").call("profile.set", name="Oz")
     world.use(game(True))
-    assert found("sha") == ["shane", "shaun"] and found("o") == ["ann"]
+    assert found("sha") == ["shane", "shaun"] and found("o") == ["ann", "zoe"]
     world.check()

@@ -2,7 +2,7 @@
 
 import json
 from base64 import urlsafe_b64decode
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from enum import Enum
 from typing import Any
@@ -24,7 +24,10 @@ from connserver import (
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_USER
 from partition.callbacks.assembly import assemble
+from partition.objects.memory import MemoryLimit
 from partition.testing import TestWorld
+from partition.versions.compatibility.declarations import declarations_of
+from partition.versions.compatibility.scan import Scan
 from partition.versions.dry_load import needed_features
 from tests.support.docs import python_blocks
 
@@ -246,6 +249,36 @@ def test_versions_mix_unless_a_migration_changes_the_searched_values(world, ann,
 def test_a_group_without_the_index_is_not_taken_as_empty(world, ann):
     world._cluster.groups[(ann.group + 1) % 3].use(assemble([game(search=[])]))
     assert ann.call("lots.find")["code"] == "search_unavailable"
+
+
+def test_a_renamed_enum_member_ends_the_cursors_of_its_order(world, ann, monkeypatch):
+    cursors = {
+        name: ann.call("lots.find", order_by=name, limit=1)["next"] for name in ("price", "card.rarity")
+    }
+    renamed = Enum("Rarity", {"COMMON": "common", "A": "a"})
+    monkeypatch.setitem(globals(), "Card", make_dataclass("Card", [("title", str), ("rarity", renamed)]))
+    (plugin := game()).migrate(renamed, renamed={"rare": "A"})
+    for group in world._cluster.groups:
+        group.use(assemble([plugin]))
+    codes = [ann.call("lots.find", order_by=name, after=after).get("code") for name, after in cursors.items()]
+    assert codes == [None, "bad_cursor"] and pages(ann, where={"card.rarity": "a"}) == [PRICES[1::2]]
+
+
+def test_a_canary_with_a_migration_is_warned_of():
+    def warnings(plugin):
+        scan = Scan(declarations_of(assemble([game()])), assemble([plugin]), {}, "game")
+        return ["searches for a lot" in each.text for each in scan.verdict().canary_impacts]
+
+    assert warnings(game(in_cents)) == [True] and not warnings(game())
+
+
+def test_an_index_that_does_not_fit_fails_only_searches(world, ann):
+    other = world._cluster.groups[(ann.group + 1) % 3]
+    other.use(assemble([game(search=["price"])]))
+    other.dispatcher.memory = MemoryLimit(1 << 28, lambda: 1 << 28, "the worker")
+    assert ann.call("lots.find")["code"] == "memory_limit"
+    other.dispatcher.memory = None
+    assert pages(ann) == [PRICES]
 
 
 def test_an_unreadable_object_is_left_out(world, ann):
