@@ -215,7 +215,7 @@ class PluginCommands:
         plan = check.plan if check else await self._untested_plan(change)
         new = await self._import(plan)
         if check is not None:
-            await self._read_indexes(new.table.kinds, command)
+            await self._prepare_indexes(new.table.kinds, command)
             await check.scan.catch_up(plan, new.table, is_last=False)
             check.scan.conclude(plan, request.accepted)
             check.preloaded, check.beside = new, self._versions.current.packages
@@ -230,7 +230,7 @@ class PluginCommands:
             new, self._imported = check.preloaded, plan.plugin_set.digests
         else:
             new = await self._import(plan)
-        await self._read_indexes(new.table.kinds, command)
+        await self._prepare_indexes(new.table.kinds, command)
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
         message, active = await command.finish(), self._active()
@@ -271,23 +271,28 @@ class PluginCommands:
             raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
         return backup.store
 
-    async def _read_indexes(self, kinds: Kinds, command: PolledCommand | None = None) -> None:
+    async def _read_indexes(self, kinds: Kinds, memory: MemoryLimit | None = None) -> None:
         """Build new indexes in small steps, so that the first lookup does not block the worker.
 
-        For a `command`, raises PluginLoadError if they do not fit, before an allocation can fail.
+        With `memory`, raises PluginLoadError if they do not fit, before an allocation can fail.
         """
-        memory, started = self._memory if command else None, self._loop.time()
-        while (backup := self._backup()) is not None and (
-            backup.store.read_indexes(kinds, INDEX_BATCH_OBJECTS)
-            or (command is not None and backup.store.read_search_indexes(INDEX_BATCH_OBJECTS, kinds))
+        while (backup := self._backup()) is not None and backup.store.read_indexes(
+            kinds, INDEX_BATCH_OBJECTS
         ):
             if memory is not None and memory.is_nearly_exhausted():
-                raise PluginLoadError(
-                    f"the plugin's new indexes do not fit into the worker's {memory.limit >> 20} MiB; raise "
-                    "`worker_memory_mb` in `[limits]` and run `cs-cluster apply` first; nothing was changed"
-                )
-            if command is not None:
-                command.report(f"building indexes for {self._loop.time() - started:.0f} s")
+                raise _indexes_too_large(memory)
+            await asyncio.sleep(0)
+
+    async def _prepare_indexes(self, kinds: Kinds, command: PolledCommand) -> None:
+        """Build a change's indexes. Those for searches stop before their memory would turn players away."""
+        memory, started = self._memory, self._loop.time()
+        await self._read_indexes(kinds, memory)
+        while self._store().read_search_indexes(INDEX_BATCH_OBJECTS, kinds):
+            if memory is not None and memory.measure() and memory.is_near:
+                if _search_orders(kinds) > _search_orders(self._versions.current.table.kinds):
+                    raise _indexes_too_large(memory)
+                return  # a repair must stay possible, and the switch frees the former indexes
+            command.report(f"building search indexes for {self._loop.time() - started:.0f} s")
             await asyncio.sleep(0)
 
     async def _untested_plan(self, change: PluginChange) -> PlannedChange:
@@ -373,6 +378,7 @@ class PluginCommands:
         active.use(new)
         self._log_plugin_set("plugins.switched")
         self._loop.call_soon(self._changed)
+        self._loop.call_soon(self.complete_indexes)
         return result
 
     def _log_plugin_set(self, event: str) -> None:
@@ -382,3 +388,14 @@ class PluginCommands:
     def _refuse(self, message: AdminRequest, error: ClusterError) -> None:
         log.warning("plugins.refused", command=message.command, error=str(error))
         self._reply(AdminReply.failure(message.number, error))
+
+
+def _search_orders(kinds: Kinds) -> int:
+    return sum(len(kind.search) for kind in kinds.searchable())
+
+
+def _indexes_too_large(memory: MemoryLimit) -> PluginLoadError:
+    return PluginLoadError(
+        f"the plugin's new indexes do not fit into the worker's {memory.limit >> 20} MiB; raise "
+        "`worker_memory_mb` in `[limits]` and run `cs-cluster apply` first; nothing was changed"
+    )

@@ -1,9 +1,12 @@
-"""Answers `SearchPartitions` as timed work. The questions take turns, one bounded step at a time."""
+"""Answers `SearchPartitions` as timed work, one bounded step at a time."""
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from operator import attrgetter
 from typing import Any, Final
+
+from msgspec import Struct
 
 from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import SEARCH_PAGE_BYTES, SEARCH_TIMEOUT_S
@@ -43,11 +46,18 @@ def is_full(items: int, size: int, limit: int) -> bool:
     return items >= limit or size >= SEARCH_PAGE_BYTES
 
 
+class _Answer(Struct):
+    question: SearchPartitions
+    deadline: float
+    steps: Iterator[None]
+    used_s: float = 0.0
+
+
 class Responder:
     """`running` has the unanswered questions, by their search and first partition."""
 
     def __init__(self, core: Core) -> None:
-        self.running: dict[tuple[int, int], tuple[SearchPartitions, float, Iterator[None]]] = {}
+        self.running: dict[tuple[int, int], _Answer] = {}
         self._core = core
         self._store = core.dispatcher.store
         core.router.handle(SearchPartitions, self._on_question)
@@ -57,19 +67,20 @@ class Responder:
         if first <= question.first <= last:
             own = replace(question, last=min(question.last, last))
             deadline = self._core.turn.world_time + SEARCH_TIMEOUT_S
-            self.running.setdefault((own.origin, own.first), (own, deadline, self._answer(own)))
+            self.running.setdefault((own.origin, own.first), _Answer(own, deadline, self._answer(own)))
 
     def plugins_changed(self) -> None:
         """Begin all answers again, with the new kinds and indexes."""
-        for key, (question, deadline, _) in self.running.items():
-            self.running[key] = question, deadline, self._answer(question)
+        for answer in self.running.values():
+            answer.steps = self._answer(answer.question)
 
     def step(self) -> None:
-        """Continue the question that has waited longest."""
-        key = next(iter(self.running))
-        _, deadline, steps = entry = self.running.pop(key)
-        if self._core.turn.world_time < deadline and next(steps, "finished") is None:
-            self.running[key] = entry
+        """Continue the answer that has had the least time, so that expensive ones do not delay cheap ones."""
+        answer, clock = min(self.running.values(), key=attrgetter("used_s")), self._core.host.stopwatch
+        started = clock()
+        if self._core.turn.world_time >= answer.deadline or next(answer.steps, "finished"):
+            del self.running[answer.question.origin, answer.question.first]
+        answer.used_s += clock() - started
 
     def _answer(self, question: SearchPartitions) -> Iterator[None]:
         search, matches = question.search, Matches(question.origin, question.first, question.last)

@@ -257,6 +257,8 @@ class _Describer:
         aliases = tuple(
             f"{alias}={each.name}" for alias, each in cls.__members__.items() if alias != each.name
         )
+        if self._use == "received":
+            former = {}  # clients apply no migrations
         return replace(shape, name=cls.__name__, former=former, labels=aliases)
 
     def _kinds(self, targets: Iterable[Any]) -> tuple[str, ...]:

@@ -1,6 +1,7 @@
 """Stored data that a kind no longer declares stays with its object, hidden from plugins and clients."""
 
 from collections.abc import Callable
+from enum import Enum
 from typing import Any, TypedDict
 
 import msgpack
@@ -399,3 +400,16 @@ def test_clients_see_defaults_that_are_not_stored_yet() -> None:
         assert ann.shared("match")["scores"] == {"ann": {"points": points, "user": ann.oid, "rank": 5}}
         ann.call("match.score", room="match")
     world.check()
+
+
+def test_a_renamed_member_of_a_shared_enum_breaks_clients() -> None:
+    def game(value: str) -> Plugin:
+        plugin, theme = Plugin("game", "1"), Enum("Theme", {"SUN": "sun", value.upper(): value})
+        fields = {"__annotations__": {"theme": theme}, "theme": shared(theme.SUN)}
+        plugin.kind("player", user=True)(type("Player", (Object,), fields))
+        if value == "snow":
+            plugin.migrate(theme, renamed={"ice": "SNOW"})
+        return plugin
+
+    with pytest.warns(UserWarning, match="Released clients may misread the kind player"):
+        TestWorld([game("ice")]).use([game("snow")])

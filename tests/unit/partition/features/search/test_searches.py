@@ -8,6 +8,7 @@ from enum import Enum
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from connserver import (
     Context,
@@ -24,6 +25,8 @@ from connserver import (
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_USER
 from partition.callbacks.assembly import assemble
+from partition.features.host import NO_HOST
+from partition.messages.search_operations import SearchPartitions
 from partition.objects.memory import MemoryLimit
 from partition.testing import TestWorld
 from partition.versions.compatibility.declarations import declarations_of
@@ -279,6 +282,18 @@ def test_an_index_that_does_not_fit_fails_only_searches(world, ann):
     assert ann.call("lots.find")["code"] == "memory_limit"
     other.dispatcher.memory = None
     assert pages(ann) == [PRICES]
+
+
+def test_a_cheap_search_overtakes_expensive_ones(world, ann, monkeypatch):
+    pages(ann)
+    responder = world._cluster.groups[ann.group].searches.responder
+    monkeypatch.setattr(responder._core, "host", replace(NO_HOST, stopwatch=lambda: sum(costs)))
+    monkeypatch.setattr(responder, "_answer", lambda question: map(costs.append, [question.origin] * 3))
+    costs, (first, last) = [], responder._core.router.groups.partitions(ann.group)
+    for cost in (20, 1):
+        responder._on_question(SearchPartitions(cost, None, None, first, last))
+    world.advance(0.1)
+    assert costs == [20, 1, 1, 1, 20, 20]
 
 
 def test_an_unreadable_object_is_left_out(world, ann):
