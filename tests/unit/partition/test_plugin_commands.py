@@ -290,3 +290,10 @@ def test_jobs_in_processes_need_a_finished_upgrade(tmp_path: Path) -> None:
     assert "hockey.think runs in a process" in primary.reload(code).error
     primary.group.set_level(FeatureLevel.RETRIES)
     assert primary.reload(code).error == ""
+
+
+@pytest.mark.parametrize(("used_mb", "is_built"), [(100, True), (250, False)])
+def test_search_indexes_are_built_in_the_background_only_while_they_fit(used_mb: int, is_built: bool) -> None:
+    commands = Mock(_memory=MemoryLimit(256 << 20, lambda: used_mb << 20, "group 0"))
+    PluginCommands.complete_indexes(commands)
+    assert commands._backup().store.read_search_indexes.called == commands._loop.call_soon.called == is_built
