@@ -17,17 +17,16 @@ class Page(Generic[PageItem]):
 
     Example:
 
-        @plugin.kind("clan", search=["title"])
-        class Clan(Object):
-            title: str = ""
+        @plugin.kind("player", search=["level"])
+        class Player(Object):
+            level: int = 1
 
             def summary(self, ctx: Context) -> str:
-                return self.title
+                return f"{self.named}, level {self.level}"
 
-        @plugin.method("clan.search")
-        def find(ctx: Context, me: Object, text: str, after: str | None = None) -> Reply[Page[str]]:
-            where = {"title starts": text}
-            return ctx.objects.search(Clan, where=where, order_by="title", after=after, show=Clan.summary)
+        @plugin.method("players.best")
+        def best(ctx: Context, me: Player, after: str | None = None) -> Reply[Page[str]]:
+            return ctx.objects.search(Player, order_by="-level", after=after, show=Player.summary)
     """
 
     items: list[PageItem]
