@@ -11,6 +11,9 @@ from collections.abc import Callable
 from connserver.cluster.messages.clocks import MAX_SKEW_S, MAX_SLEW_RATE, STEP_S, ClockReading, slewed
 from connserver.protocol.records import replace
 
+SYSTEM_STEP_S = 0.1
+"""A system clock that gains or loses this much on the monotonic one has been set."""
+
 
 class ClusterClock:
     """A callable that returns the cluster's Unix time. Until the first reading, that is this machine's.
@@ -55,7 +58,10 @@ class ClusterClock:
 
     def follow_remote(self, reading: ClockReading) -> None:
         """Adopt a reading that may come from another machine, and may have been delayed."""
-        self.reading = reading.received(self.monotonic(), self._system(), MAX_SKEW_S)
+        monotonic, system = self.monotonic(), self._system()
+        # If this machine's clock was set while the reading was on its way, that would look like a delay.
+        was_set = abs(system - self.reading.at(monotonic).system) > SYSTEM_STEP_S
+        self.reading = reading.received(monotonic, system, 0.0 if was_set else MAX_SKEW_S)
         self._last_unix = self._last_world = self.world_offset = 0.0
 
     def advance_world(self, earliest: float) -> None:

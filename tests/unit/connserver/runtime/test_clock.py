@@ -50,3 +50,13 @@ def test_a_gateway_on_a_machine_with_a_wrong_clock_tells_the_time_of_the_cluster
     machine.read()
     machine.clock.follow_remote(ClockReading(777.0, *[DATE - 300] * 3, DATE - 200))
     assert machine.read() == (-300, -200)
+
+
+def test_a_system_clock_that_is_set_while_a_reading_travels_is_not_taken_for_its_delay():
+    system = DATE
+    clock = ClusterClock(lambda: system, lambda: 0.0)
+    system -= 2
+    clock.follow_remote(ClockReading(0.0, DATE, DATE, DATE))
+    assert clock() == DATE
+    clock.follow_remote(ClockReading(-1.0, system - 1, DATE - 1, DATE - 1))
+    assert clock() == DATE
