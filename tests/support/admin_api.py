@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
 from connserver.admin.client import Admin
+from connserver.admin.plugins.retries import call_with_progress
 from connserver.cluster.admin_api import incidents, objects, players, plugins, recovery, status, topology
 from connserver.cluster.admin_api.base import Request, json_default
 from connserver.errors import NotFound
@@ -104,4 +106,5 @@ def _check_plugins(admin: Admin, plugin: Path) -> None:
         plugins.ListSecrets(group=0),
         *(plugins.RemoveSecret(group=group, name="API_KEY") for group in admin.groups),
     ):
-        call_exactly(admin, request)
+        # A check that takes over a second answers with its progress, and must be asked again.
+        call_with_progress(Mock(call=partial(call_exactly, admin)), 0, request, print)
