@@ -55,7 +55,7 @@ def select(kind: Kind, where: Mapping[str, Any], order_by: str) -> Selection:
         check_operand(condition, operator, value)
         if not isinstance(value, int | float | str | bytes | None):
             raise ValueError(f"{condition!r} needs a single value, not a {type(given).__name__}")
-        if operator == STARTS and len(folded_bytes(value)) > SEARCH_TEXT_BYTES:  # type: ignore[arg-type]
+        if operator == STARTS and len(folded_bytes(str(value))) > SEARCH_TEXT_BYTES:
             raise ClientError("bad_argument", f"a prefix can have at most {SEARCH_TEXT_BYTES} bytes")
         keys = key_range(operator, value)
         ranges[name] = intersection(ranges.get(name, ALL_KEYS), keys)
