@@ -210,7 +210,7 @@ class PluginCommands:
     async def _preload(
         self, command: PolledCommand, request: PreloadPluginChange, change: PluginChange
     ) -> PlannedChange:
-        """A primary also catches up with its writes, so that harm is found before any group switches."""
+        """A primary also builds indexes and tests its latest writes, before any group switches."""
         check = await self._checked(change) if self._active() else None
         plan = check.plan if check else await self._untested_plan(change)
         new = await self._import(plan)
@@ -255,7 +255,7 @@ class PluginCommands:
         return new
 
     def _unload(self) -> None:
-        """Free the versions that the group does not use."""
+        """Free the versions and the indexes that the group does not use."""
         if self._check and self._check.plan.plugin_set.digests - self._versions.current.plugin_set.digests:
             self._check.preloaded = None
         if (backup := self._backup()) is not None:

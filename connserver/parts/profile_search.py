@@ -39,7 +39,7 @@ class ProfileSearch(Part):
             self._card, where=where, order_by="listed_as", after=after, show=self._card.found
         )
 
-    # The first login or search starts one sweep, which lists the players from before this feature.
+    # The first search, or login of an unlisted player, starts one sweep that lists all earlier players.
 
     @part.kind("sweep", undo="skip")
     class _Sweep(Object):

@@ -53,7 +53,7 @@ class Query:
         self._kind = kind
         self._store, self._used = transaction.begin_query(kind)
         self._paths: dict[str, FieldPath] = {}
-        """Those that are not simply an attribute of an object."""
+        """The nested fields, decimals and names in the query, whose values `_attributes` computes."""
         self._equal: dict[str, Any] = {}
         self._lookups: dict[str, Any] = {}
         """The part of `_equal` that is about indexed fields."""
