@@ -223,13 +223,18 @@ def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None
         assert (shop["gold"], shop["bag"]) == (750, ["crown"])
 
 
-def test_deliveries_by_the_timers_of_a_payment_are_kept(shop: Shop) -> None:
+@pytest.mark.parametrize("earlier_runs", [2, 600])
+def test_deliveries_by_the_timers_of_a_payment_are_kept(shop: Shop, earlier_runs: int) -> None:
     shop.act("subscribe")
-    shop.world.advance(250)
+    shop.world.advance(100 * earlier_runs + 50)
     shop.since = moment(shop.world)
     shop.act("earn", gold=500)
-    shop.world.advance(200)
-    assert (shop.undo(), shop["gold"]) == (["is a payment"] * 2, 140)
+    shop.world.advance(100)
+    overtaken = shop.plan()
+    shop.world.advance(100)
+    with pytest.raises(ClusterError, match="a payment reached one of the objects"):
+        shop.undos.execute(overtaken)
+    assert (shop.undo(), shop["gold"]) == (["is a payment"] * 2, 120 + 10 * earlier_runs)
 
 
 def test_a_payment_after_the_plan_stops_the_undo(shop: Shop) -> None:

@@ -67,9 +67,17 @@ SELECT oid FROM objects WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %
 UNION SELECT oid FROM newer WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s
 """
 READ_TIMER_SETTERS: Final = f"""
-SELECT DISTINCT run.action, setter.action FROM history AS run JOIN history AS setter USING (oid)
-WHERE run.action = ANY(%s) AND run.kind = '{TIMER}' AND run.depth = 0 AND run.user_oid = 0
-    AND run.called <> 'ctx.timer' AND (setter.op, setter.number) < (run.op, run.number)
+WITH RECURSIVE links (run, setter, steps) AS (
+    SELECT NULL::uuid, action, 0 FROM unnest(%(actions)s::uuid[]) AS action
+    UNION
+    SELECT links.setter, earlier.action, steps + 1 FROM links, LATERAL (
+        SELECT DISTINCT setter.action FROM history AS run JOIN history AS setter USING (oid)
+        WHERE run.action = links.setter AND run.kind = '{TIMER}' AND run.depth = 0 AND run.user_oid = 0
+            AND run.called <> 'ctx.timer' AND (setter.op, setter.number) < (run.op, run.number)
+    ) AS earlier
+    WHERE steps < %(steps)s
+)
+SELECT DISTINCT run, setter FROM links WHERE steps > 0
 """
 """A timer is deleted in the first transaction of the action that it starts."""
 REPORT_SKEW: Final = timedelta(seconds=5)
@@ -296,9 +304,12 @@ class HistoryReader(StoredHistory):
         query = "SELECT DISTINCT action FROM history WHERE action = ANY(%s) AND called = ANY(%s)"
         return {action for (action,) in self._connection.execute(query, (list(actions), list(handlers)))}
 
-    def timer_setters(self, actions: Iterable[UUID]) -> list[tuple[UUID, UUID]]:
-        """Pair each of these actions that a timer started with the actions that set that timer."""
-        return list(self._connection.execute(READ_TIMER_SETTERS, (list(actions),)))
+    def timer_setters(self, actions: Iterable[UUID], steps: int) -> list[tuple[UUID, UUID]]:
+        """Pair each of these actions that a timer started with the actions that set that timer.
+
+        The setters are paired with theirs in turn, up to `steps` actions back.
+        """
+        return list(self._connection.execute(READ_TIMER_SETTERS, {"actions": list(actions), "steps": steps}))
 
     def has_action(self, action: UUID) -> bool:
         """Whether an action has changed anything."""

@@ -14,7 +14,7 @@ from connserver.admin.client import Admin
 from connserver.admin.history.change import Fields, fields_of, title
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.polling import until
-from connserver.admin.undo.payments import payments_among
+from connserver.admin.undo.payments import has_new_payment
 from connserver.admin.undo.plan import ObjectUndo, Plan, volatile_paths
 from connserver.cluster.admin_api.objects import (
     MAX_UNDO_OBJECTS,
@@ -133,7 +133,7 @@ def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
     touched = history.actions_since(changes)
     if history.is_any_erased([each for each in changes if each.user != REDACTED and not each.is_erased]):
         problem = "a user's data was erased from these actions"
-    elif payments_among(history, set[UUID]().union(*touched.values())) - plan.payments:
+    elif has_new_payment(history, set[UUID]().union(*touched.values()), plan.payments):
         problem = "a payment reached one of the objects"
     elif used := next((each for each in plan.objects if _was_used(history, each)), None):
         problem = f"a player changed {title(used.image)}"

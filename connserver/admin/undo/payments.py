@@ -13,12 +13,15 @@ from typing import Final
 from uuid import UUID
 
 from connserver.admin.history.change import Change
+from connserver.admin.history.lineage import MAX_TRACED_RUNS
 from connserver.admin.history.reading import HistoryReader
 from connserver.admin.times import action_start
 from partition.interface.history import is_payment
 
-MAX_TIMER_CHAIN: Final = 400
-"""How many timers are followed back to a payment. This covers a year of daily deliveries."""
+MAX_QUERIES: Final = 400
+"""Each query follows every timer at least one run back, so this covers a year of daily deliveries."""
+RUNS_PER_QUERY: Final = MAX_TRACED_RUNS // MAX_QUERIES
+"""Shared by the timers that are followed. A single one is protected as far back as it is attributed."""
 
 
 @dataclass(slots=True)
@@ -58,18 +61,33 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
 
 def payments_among(history: HistoryReader, actions: Collection[UUID]) -> set[UUID]:
     """Select the payments, and the runs of timers that were set by a payment or by such a run."""
-    seen, unseen = set(actions), set(actions)
+    return _trace(history, actions, RUNS_PER_QUERY, known=set())
+
+
+def has_new_payment(history: HistoryReader, actions: Collection[UUID], known: set[UUID]) -> bool:
+    """Whether the actions include a payment that a plan does not know.
+
+    A payment that arrives during this check is missed, so it does not repeat the plan's long search.
+    """
+    return bool(_trace(history, actions, 1, known) - known)
+
+
+def _trace(
+    history: HistoryReader, actions: Collection[UUID], runs_per_query: int, known: set[UUID]
+) -> set[UUID]:
+    seen, unseen = set(actions), set(actions) - known
     started_by: dict[UUID, list[UUID]] = {}
-    for _ in range(MAX_TIMER_CHAIN):
+    for _ in range(MAX_QUERIES):
         if not unseen:
             break
-        links = history.timer_setters(unseen)
+        links = history.timer_setters(unseen, steps=max(1, runs_per_query // len(unseen)))
         for run, setter in links:
             started_by.setdefault(setter, []).append(run)
+        seen.update(run for run, _ in links)
         unseen = {setter for _, setter in links} - seen
         seen |= unseen
     # Ids that were written before payments had a mark are recognized by their handlers.
-    payments = history.actions_calling(seen, history.declarations.payment_handlers)
+    payments = known | history.actions_calling(seen, history.declarations.payment_handlers)
     payments.update(action for action in seen if is_payment(action.bytes))
     pending = list(payments)
     while pending:
