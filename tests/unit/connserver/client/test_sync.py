@@ -207,6 +207,28 @@ def test_frames_go_on_without_an_answer_and_close_fails_the_requests(game, gatew
             call.result()
 
 
+def test_a_request_from_before_a_close_does_not_wait_for_the_next_login(gateway, monkeypatch):
+    gateway.ignored, may_continue = {"login"}, threading.Event()
+    with SyncClient("127.0.0.1:1", game_loop=True) as game:
+        game.update()
+        game._bridge._loop.call_soon_threadsafe(may_continue.wait)
+        early, late, close = game.start_call("early"), [], game._bridge._close
+
+        def close_while_another_thread_calls(client):
+            late.append(game.start_call("late"))
+            game.update()
+            may_continue.set()
+            return close(client)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(game._bridge, "_close", close_while_another_thread_calls)
+            game.close()
+        game.update()
+        with pytest.raises(SessionClosed):
+            early.result()
+        assert not late[0].done
+
+
 def test_a_kicked_loop_stays_out_until_it_calls_and_keeps_its_listeners(game, gateway):
     match, gold = game.join("match"), []
     game.on("gold", lambda change: gold.append(change.value))
