@@ -116,7 +116,7 @@ def remove_command(
 def _describe_prizes(page: BoardPage) -> str:
     if page.prizes_wait is True:
         return (
-            "prizes wait for scores that have failed; see `cs-cluster parked list`, and retry or abandon them"
+            "prizes wait for scores that have failed; see `cs-cluster parked list`, and retry or remove them"
         )
     assert page.prizes_at is not UNSET
     return f"prizes will be paid at {datetime.fromtimestamp(page.prizes_at, UTC):%Y-%m-%d %H:%M} UTC"
