@@ -119,7 +119,7 @@ COMMANDS: Final = {name: module for section in SECTIONS.values() for name, (modu
 HIDDEN_COMMANDS: Final = {
     "call": "connserver.cli.game_data.calls",
     "dump": "connserver.cli.host.backup",
-    "restore": "connserver.cli.host.backup",
+    "restore": "connserver.cli.host.restore",
     "routes": "connserver.cli.status",
 }
 """Former command → its module; see `connserver.cli.vocabulary`."""
