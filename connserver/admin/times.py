@@ -1,51 +1,209 @@
-"""Parses and formats times as operators write them. A time without a zone is UTC."""
+"""Parses and formats times as operators write them.
+
+The grammar is small on purpose. General date parsers guess, and a wrong guess here selects the wrong data to
+undo or restore. A `zone` of None is this computer's, as in `datetime.astimezone`.
+"""
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
 from uuid import UUID
+from zoneinfo import ZoneInfo, available_timezones
 
-_DURATION: Final = re.compile(r"(\d{1,9})(s|m|h|d)")
-_UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_UNITS: Final = {
+    1: "s sec secs second seconds",
+    60: "m min mins minute minutes",
+    3_600: "h hr hrs hour hours",
+    86_400: "d day days",
+    604_800: "w week weeks",
+}
+_UNIT_SECONDS: Final = {name: seconds for seconds, names in _UNITS.items() for name in names.split()}
+_AMOUNT: Final = re.compile(r"(\d{1,9}(?:\.\d+)?) ?([a-z]+) ?")
+_DAYS_AGO: Final = {"today": 0, "yesterday": 1, "tomorrow": -1}
+_WALL_TIME: Final = re.compile(
+    r"(?:(?P<day>\d{4}-\d\d-\d\d|today|yesterday|tomorrow)(?:T|,? (?:at )?))?"
+    r"(?P<hour>\d\d?)(?P<rest>:\d\d(?::\d\d(?:\.\d+)?)?)?(?: ?(?P<half>[ap]m)\b)?"
+    r"(?: ?(?P<zone>[a-z+-]\S*))?",
+    re.IGNORECASE,
+)
+_OFFSET: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?", re.IGNORECASE)
+_REGIONAL_DATE: Final = re.compile(r"\d\d?[/.-]\d\d?(?!\d)")
+_HISTORY_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}")
+"""The result of `format_time`, which is UTC without saying so."""
+_BOTH_ZONES: Final = re.compile(r"(?P<day>\S+) (?P<clock>\S+) (?P<zone>\S+) \((?P<utc>.+) UTC\)")
+"""The result of `format_local_time`."""
+_OFFSET_UNIT: Final = timedelta(minutes=15)
+
+
+class UnclearTime(ValueError):
+    """A time is well-formed, but does not identify one moment. The message has the remedy."""
 
 
 def parse_duration(text: str) -> timedelta | None:
-    """Parse a duration such as `90s`, `30m`, `2h` or `7d`. Return None for any other string."""
-    match = _DURATION.fullmatch(text.strip())
-    return timedelta(seconds=int(match[1]) * _UNIT_SECONDS[match[2]]) if match is not None else None
+    """Parse a duration such as `90s`, `1h30m` or `7 days`. Return None for any other string."""
+    amounts = _AMOUNT.findall(text)
+    if not amounts or _AMOUNT.sub("", text).strip():
+        return None
+    try:
+        return timedelta(seconds=sum(float(count) * _UNIT_SECONDS[unit] for count, unit in amounts))
+    except (KeyError, OverflowError):
+        return None
 
 
-def parse_time(text: str, now: datetime) -> datetime:
-    """Parse a date and time, a time of day (its last occurrence) or an age (`90m`). Raises ValueError."""
-    age = parse_duration(text)
+def parse_time(text: str, now: datetime, zone: tzinfo | None = UTC) -> datetime:
+    """Parse a date and time, a time of day (its last occurrence) or an age (`90m`). Raises ValueError.
+
+    `zone` applies if the text names none.
+    """
+    text = " ".join(text.split())
+    if text.lower() == "now":
+        return now
+    age = parse_duration(re.sub(r"^an? ", "1 ", text).removesuffix(" ago"))
     if age is not None:
         return now - age
-    if len(text.strip()) <= 2:
+    if len(text) <= 2:
         raise ValueError("a bare number could be an hour, or an age without its unit")
+    if text.lower() in _DAYS_AGO:
+        raise UnclearTime(f'is a whole day; add the time, as in "{text} 18:30"')
+    if _REGIONAL_DATE.match(text):
+        raise UnclearTime("is ambiguous; write a date as year-month-day, as in 2026-12-22 14:05")
+    if _HISTORY_TIME.fullmatch(text):
+        zone = UTC
+    if match := _BOTH_ZONES.fullmatch(text):
+        return _parse_both_zones(match, now)
+    match = _WALL_TIME.fullmatch(text)
+    if match and (match["rest"] or match["half"]):
+        return _parse_wall_time(match, now, zone)
+    return _parse_iso(text, now, zone)
+
+
+def _parse_iso(text: str, now: datetime, zone: tzinfo | None) -> datetime:
     try:
-        moment = datetime.fromisoformat(text.strip())
+        moment = datetime.fromisoformat(text)
     except ValueError:
-        time_of_day = time.fromisoformat(text.strip())
-        moment = datetime.combine(now.date(), time_of_day, time_of_day.tzinfo or UTC)
-        return moment if moment <= now else moment - timedelta(days=1)
-    return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
+        clock = time.fromisoformat(text)
+        zone = clock.tzinfo or zone
+        return _only_moment(_last_occurrence(clock.replace(tzinfo=None), now, zone), zone)
+    return moment if moment.tzinfo else _only_moment(moment, zone)
 
 
-def parse_past_time(text: str) -> datetime:
-    """Parse a time that must not be in the future. Raises ValueError with a message for the operator."""
-    now = datetime.now(UTC)
+def _parse_wall_time(match: re.Match[str], now: datetime, zone: tzinfo | None) -> datetime:
+    hour = int(match["hour"])
+    if match["half"]:
+        if not 1 <= hour <= 12:
+            raise ValueError("not an hour of the 12-hour clock")
+        hour %= 12
+        if match["half"].lower() == "pm":
+            hour += 12
+    clock = time.fromisoformat(f"{hour:02}{match['rest'] or ':00'}")
+    abbreviation = ""
+    if match["zone"]:
+        zone = _find_zone(match["zone"])
+        if zone is None:
+            abbreviation = match["zone"]
+    day = (match["day"] or "").lower()
+    if not day:
+        wall = _last_occurrence(clock, now, zone)
+    elif day in _DAYS_AGO:
+        wall = datetime.combine(now.astimezone(zone).date() - timedelta(days=_DAYS_AGO[day]), clock)
+    else:
+        wall = datetime.combine(date.fromisoformat(day), clock)
+    return _only_moment(wall, zone, abbreviation)
+
+
+def _parse_both_zones(match: re.Match[str], now: datetime) -> datetime:
+    """Read the UTC half, because the text may come from a computer in another zone."""
+    day, _, clock = match["utc"].rpartition(" ")
+    moment = datetime.fromisoformat(f"{day or match['day']} {clock}Z")
+    wall = f"{match['day']} {match['clock']}"
     try:
-        moment = parse_time(text, now)
-    except (ValueError, OverflowError):
-        raise ValueError(
-            f"{text!r} is not a valid time; use, for example, 2026-12-22 14:05 or 14:05 (UTC), or an age "
-            "such as 90m, 2h or 3d"
-        ) from None
-    if moment > now:
-        raise ValueError(f"{format_time(moment)} UTC is in the future: it is {format_time(now)} UTC")
+        is_edited = parse_time(f"{wall} {match['zone']}", now) != moment
+    except UnclearTime:
+        is_edited = bool((datetime.fromisoformat(f"{wall}Z") - moment) % _OFFSET_UNIT)
+    if is_edited:
+        raise UnclearTime("names two different times; give only one of them")
     return moment
+
+
+def _find_zone(name: str) -> tzinfo | None:
+    """Return None for an abbreviation: IST, for one, is used in India, Ireland and Israel."""
+    if name.upper() in ("Z", "UTC", "GMT"):
+        return UTC
+    if match := _OFFSET.fullmatch(name):
+        offset = timedelta(hours=int(match[2]), minutes=int(match[3] or 0))
+        return timezone(-offset if match[1] == "-" else offset)
+    if name.startswith(("+", "-")):  # ISO 8601 with seconds
+        return time.fromisoformat(f"00:00{name}").tzinfo
+    if "/" not in name:
+        return None
+    for key in available_timezones():
+        if key.lower() == name.lower():
+            return ZoneInfo(key)
+    raise UnclearTime("has an unknown zone; use UTC, an offset such as +02:00, or a name like Europe/Paris")
+
+
+def _last_occurrence(clock: time, now: datetime, zone: tzinfo | None) -> datetime:
+    wall = datetime.combine(now.astimezone(zone).date(), clock)
+    is_past = wall.replace(tzinfo=zone).timestamp() <= now.timestamp()
+    return wall if is_past else wall - timedelta(days=1)
+
+
+def _only_moment(wall: datetime, zone: tzinfo | None, abbreviation: str = "") -> datetime:
+    """Return the moment at which the clocks of a zone showed `wall`, unless they skipped or repeated it."""
+    instants = sorted({wall.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1)})
+    moments = [instant.astimezone(zone) for instant in instants]
+    moments = [moment for moment in moments if moment.replace(tzinfo=None) == wall]
+    if not moments:
+        raise UnclearTime("does not exist, because the clocks went forward then; give the time in UTC")
+    if abbreviation:
+        moments = [moment for moment in moments if str(moment.tzname()).lower() == abbreviation.lower()]
+    if not moments:
+        raise UnclearTime(
+            f"is ambiguous, because {abbreviation} is not this computer's zone at that time; use UTC, an "
+            "offset such as +02:00, or a name like Europe/Paris"
+        )
+    if len(moments) > 1:
+        first, second = (moment.isoformat() for moment in moments)
+        raise UnclearTime(f"is ambiguous, because the clocks went back then; write {first} or {second}")
+    return moments[0].astimezone(UTC)
+
+
+def parse_past_time(
+    text: str, now: datetime | None = None, zone: tzinfo | None = UTC, tolerance_s: float = 0
+) -> datetime:
+    """Parse a time that must not be in the future. Raises ValueError with a message for the operator."""
+    now = now or datetime.now(UTC)
+    try:
+        moment = parse_time(text, now, zone)
+        shown = format_local_time(moment, zone)
+    except UnclearTime as error:
+        raise ValueError(f"{text!r} {error}") from None
+    except (ValueError, OverflowError, OSError):
+        raise ValueError(
+            f"{text!r} is not a valid time; use, for example, 2026-12-22 14:05, yesterday 18:30 or 14:05 "
+            f"({now.astimezone(zone).tzname()}), or an age such as 90m, 2h or 3d"
+        ) from None
+    if (moment - now).total_seconds() > tolerance_s:
+        raise ValueError(
+            f"{shown} is in the future: it is {format_local_time(now, zone)}. If you meant another zone, "
+            "add it, as in 14:05 Europe/Paris"
+        )
+    return moment
+
+
+def format_local_time(moment: datetime, zone: tzinfo | None = None) -> str:
+    """Format a time to the second, in a zone and in UTC: `2026-12-22 14:05:00 CET (13:05:00 UTC)`."""
+    local = moment.astimezone(zone)
+    utc = moment.astimezone(UTC)
+    if not local.utcoffset():
+        return f"{utc:%Y-%m-%d %H:%M:%S} UTC"
+    name = str(local.tzname())
+    if not (name.isascii() and name.isalpha()):  # Windows has long, translated names
+        name = f"{local:%z}"
+    day = "" if utc.date() == local.date() else f"{utc:%Y-%m-%d} "
+    return f"{local:%Y-%m-%d %H:%M:%S} {name} ({day}{utc:%H:%M:%S} UTC)"
 
 
 def format_time(moment: datetime) -> str:

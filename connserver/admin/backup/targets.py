@@ -1,0 +1,83 @@
+"""Turns `--at TIME` and `--before MARK` into the time to restore or read. Times are Unix seconds."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final, Protocol
+
+from connserver.admin.times import format_local_time, parse_past_time
+from connserver.errors import ClusterError
+
+PLUGIN_UPDATES: Final = ("reload", "attach", "detach")
+ACTIONS: Final = (*PLUGIN_UPDATES, "rollback", "deploy", "restore")
+"""The first words of labels."""
+NAME_CHARS: Final = 7
+
+
+class Mark(Protocol):
+    """The time just before an action."""
+
+    @property
+    def time(self) -> float: ...
+    @property
+    def label(self) -> str: ...
+
+
+def target_time(marks: Sequence[Mark], at: str, before: str, now: float) -> float | None:
+    """Return the time that `at` or `before` selects, or None if both are "". Raises ClusterError."""
+    if at and before:
+        raise ClusterError("--at and --before both select a moment; pass only one of them")
+    if at:
+        return parse_time(at, now)
+    if before:
+        return find_mark(marks, before).time
+    return None
+
+
+def parse_time(text: str, now: float) -> float:
+    """Parse a past time, by default in this computer's zone. Raises ClusterError."""
+    try:
+        # The tolerance admits the present as `format_time` has rounded it.
+        return parse_past_time(text, datetime.fromtimestamp(now, UTC), None, tolerance_s=1).timestamp()
+    except ValueError as error:
+        raise ClusterError(str(error)) from None
+
+
+def format_time(time: float) -> str:
+    """Format a time in this computer's zone and in UTC.
+
+    It is rounded up, because `--at` with an earlier time would select the moment before this one.
+    """
+    return format_local_time(datetime.fromtimestamp(math.ceil(time), UTC))
+
+
+def mark_name(mark: Mark) -> str:
+    """Return a name for `--before` that does not change when other marks are added or expire."""
+    return hashlib.sha256(f"{mark.time:.3f} {mark.label}".encode()).hexdigest()[:NAME_CHARS]
+
+
+def find_mark(marks: Sequence[Mark], before: str) -> Mark:
+    """Return the latest mark with this name, label or action, or the latest `update`. Raises ClusterError."""
+    wanted = " ".join(before.lower().split())
+    if wanted == "update":
+        matches = [mark for mark in marks if _action(mark) in (*PLUGIN_UPDATES, "deploy")]
+    else:
+        matches = [mark for mark in marks if wanted in (_action(mark), mark.label.lower(), mark_name(mark))]
+    if matches:
+        return max(matches, key=lambda mark: mark.time)
+    if wanted in ("update", *ACTIONS):
+        raise ClusterError(
+            f"no {wanted} is marked in these backups; choose a time from `cs-cluster backup list`, and pass "
+            "it as --at TIME"
+        )
+    raise ClusterError(
+        f"these backups have no mark {before!r}; --before takes update, reload, rollback, deploy, restore, "
+        "or a name from `cs-cluster backup list`. For a time, use --at"
+    )
+
+
+def _action(mark: Mark) -> str:
+    return mark.label.partition(" ")[0]
