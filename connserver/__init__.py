@@ -32,7 +32,7 @@ if TYPE_CHECKING:
         transient,
     )
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 __all__ = [
     "Bounds",

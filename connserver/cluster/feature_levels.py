@@ -59,6 +59,8 @@ class FeatureLevel(IntEnum):
     UPDATES = 9
     """Migrations of types and arguments, discarded work, prizes that wait for failed scores, the segments of
     the history, game states, gates, searches, methods of any kind, and friend requests."""
+    RESTORES = 10
+    """Archivers list the objects that they change, for continuous backups."""
 
 
 KNOWN: Final = max(FeatureLevel)

@@ -13,7 +13,9 @@ from tests.compatibility.releases import Release, output_of, run_python
 SCRIPT = Path(__file__).with_name("pending_work.py")
 
 
-@pytest.mark.parametrize(("release", "level"), [("0.5.0", "7"), ("0.6.0", "8")], indirect=["release"])
+@pytest.mark.parametrize(
+    ("release", "level"), [("0.5.0", "7"), ("0.6.0", "8"), ("0.7.0", "9")], indirect=["release"]
+)
 @pytest.mark.parametrize("released_step", ["begin", "finish"], ids=["upgrade", "rollback"])
 def test_another_release_finishes_pending_work(
     release: Release, level: str, released_step: str, tmp_path: Path
