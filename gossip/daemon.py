@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections import Counter, deque
 from collections.abc import Iterable
 from functools import partial
@@ -244,6 +245,7 @@ class Daemon:
         return [
             *metrics.log_samples(self._logs.machine.host, refused_messages),
             *metrics.cluster_samples(answers.cluster, answers.routes.entries, alerts),
+            *metrics.backup_samples(answers.cluster, time.time()),
         ]
 
     def close(self) -> None:

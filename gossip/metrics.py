@@ -8,10 +8,12 @@ from itertools import product
 from math import inf
 
 from connserver.cluster.admin_api.status import Alert
+from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import HostUsage, usage_in
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from connserver.cluster.states import LIVING
 from connserver.runtime.metrics import Sample
+from gossip.admin.backup_ages import backup_ages
 from gossip.alerts.registry import CRITICAL, WARNING
 from gossip.consensus.replica_host import ReplicaHost
 from gossip.membership.cluster_state import ClusterState
@@ -57,6 +59,13 @@ def cluster_samples(
     for kind in dict.fromkeys([*product((CRITICAL, WARNING), ABOUT), *present]):
         samples.append(("connserver_alerts", kind, present[kind]))
     return samples + [("connserver_alert_info", labels, 1) for labels in dict.fromkeys(rows)]
+
+
+def backup_samples(cluster: ClusterState, unix_time: float) -> Iterable[Sample]:
+    """The age of the newest data in the backups of all machines."""
+    ages = backup_ages(cluster, unix_time) or BackupAges()
+    for place, age_s in (("local", ages.local_age_s), ("offsite", ages.offsite_age_s)):
+        yield "connserver_backup_age_seconds", (place,), inf if age_s is None else age_s
 
 
 def _usage_samples(usage: HostUsage) -> Iterable[Sample]:

@@ -69,7 +69,7 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     different nodes can be up to a second old.
 
     With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts,
-    operations, last_backup, disks and database. Adding --watch prints one JSON document per line.
+    operations, last_backup, disks, database and backups. Adding --watch prints one JSON document per line.
 
     \b
     Examples:
@@ -143,12 +143,28 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
     )
 
 
-def _backup_lines(status: Status) -> list[str]:
-    if not status.last_backup:
-        return ["no backup yet"] if any(process.role == BACKUP for process in status.processes) else []
-    minutes = max(0, int(time.time() - datetime.fromisoformat(status.last_backup).timestamp()) // 60)
-    age = counted(minutes, "minute") if minutes < 120 else counted(minutes // 60, "hour")
-    return [f"last good backup {age} ago, at {status.last_backup}"]
+def _backup_lines(status: Status) -> Iterator[str]:
+    if status.last_backup:
+        age_s = time.time() - datetime.fromisoformat(status.last_backup).timestamp()
+        yield f"last full backup {_age(age_s)} ago, at {status.last_backup}"
+    elif any(process.role == BACKUP for process in status.processes):
+        yield "no backup yet"
+    if ages := status.backups:
+        offsite = _data_age(ages.offsite_age_s) if ages.has_remote else "none (copy_to is not set)"
+        yield f"newest data in backups: local {_data_age(ages.local_age_s)}, off-site {offsite}"
+        if ages.offsite_age_s is not None and not ages.is_offsite_continuous:
+            yield '  only full backups go off-site; for every change, set copy_mode = "continuous"'
+
+
+def _data_age(seconds: float | None) -> str:
+    return "unknown" if seconds is None else f"{_age(seconds)} old"
+
+
+def _age(seconds: float) -> str:
+    if seconds < 120:
+        return counted(max(0, round(seconds)), "second")
+    minutes = int(seconds // 60)
+    return counted(minutes, "minute") if minutes < 120 else counted(minutes // 60, "hour")
 
 
 def _usage_lines(status: Status) -> Iterator[str]:

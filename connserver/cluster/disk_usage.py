@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from msgspec import Struct, ValidationError, convert
 
+from connserver.cluster.backup_progress import BackupProgress
+
 USAGE: Final = "usage"
 
 
@@ -50,6 +52,8 @@ class HostUsage(Struct, frozen=True):
 
     disks: list[DiskUsage] = []
     database: DatabaseUsage | None = None
+    backup: BackupProgress | None = None
+    """Reported by the backup job, and the rest by the storage process."""
 
 
 def usage_in(storage: Mapping[str, Any]) -> HostUsage:

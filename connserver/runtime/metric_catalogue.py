@@ -124,6 +124,9 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_history_limit_bytes": Metric("gauge", "Size beyond which the history is trimmed, or +Inf."),
     "connserver_history_age_seconds": Metric("gauge", "Age of the oldest change in the history."),
     "connserver_history_left_seconds": Metric("gauge", "Time until the history reaches its limit, or +Inf."),
+    "connserver_backup_age_seconds": Metric(
+        "gauge", "Age of the newest data in the `local` or `offsite` backups, or +Inf.", ("place",)
+    ),
     "connserver_alerts": Metric(
         "gauge",
         "Alerts that `cs-cluster status` shows, by what they are about.",

@@ -10,10 +10,12 @@ import asyncio
 import threading
 import time
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import psutil
+from msgspec import to_builtins
 
+from connserver.cluster.backup_progress import BackupProgress
 from connserver.cluster.states import CHECKING
 from connserver.runtime.hangup import Hangup
 from connserver.runtime.process import Lifeline, ProcessOptions
@@ -38,6 +40,15 @@ class PeriodicJob(Protocol):
         """Do the work if it is due. With `retry_now`, the delay after a failure is over."""
 
 
+@runtime_checkable
+class ReportsProgress(Protocol):
+    """A `PeriodicJob` that also tells `status` how recent the backups are."""
+
+    @property
+    def progress(self) -> BackupProgress:
+        """Read after each run."""
+
+
 async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event, interval_s: float) -> None:
     while True:
         retry_now = retry.is_set()
@@ -47,6 +58,8 @@ async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event, in
             lifeline.ready(job.last_success, job.stall_problem)
         finished.result()
         lifeline.ready(job.last_success, job.problem, job.problem_code)
+        if isinstance(job, ReportsProgress):
+            lifeline.measured({"backup": to_builtins(job.progress)})
         with suppress(TimeoutError):
             await asyncio.wait_for(retry.wait(), interval_s)
 

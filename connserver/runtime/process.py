@@ -110,6 +110,7 @@ class Lifeline:
         self._options = options
         self._on_stop = on_stop
         self._last_status: dict[str, Any] = {}
+        self._last_usage: dict[str, Any] = {}
         self._stopping = False
         self._closed = False
         self._remove_handlers = (
@@ -143,8 +144,11 @@ class Lifeline:
             self._send_status({"preload": modules})
 
     def measured(self, usage: dict[str, Any]) -> None:
-        """Report the storage process's `HostUsage`."""
-        self._send_status({"usage": usage})
+        """Report fields of the `HostUsage` if they have changed. The supervisor does not log them."""
+        if self._closed or usage == self._last_usage:
+            return
+        self._last_usage = usage
+        send_status(self._options, {"usage": usage})
 
     def close(self) -> None:
         """Release signals and pipes; can be called twice."""

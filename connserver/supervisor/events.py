@@ -47,7 +47,7 @@ class Waiting(Struct, frozen=True):
 
 
 class Measured(Struct, frozen=True):
-    """The storage process has reported a `HostUsage`. The shell only passes it on."""
+    """A process has reported fields of the `HostUsage`. The shell only passes them on."""
 
     usage: dict[str, object]
 

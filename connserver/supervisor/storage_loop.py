@@ -90,7 +90,8 @@ class StorageProcess:
             time.sleep(disk_watch.CHECK_INTERVAL_S)
             try:
                 if usage := self._disks.check(time.time()):
-                    self._loop.call_soon_threadsafe(self._lifeline.measured, to_builtins(usage))
+                    fields = {"disks": usage.disks, "database": usage.database}
+                    self._loop.call_soon_threadsafe(self._lifeline.measured, to_builtins(fields))
             except (OSError, ConfigError) as error:
                 log.info("storage.not_measured", reason=str(error))
 

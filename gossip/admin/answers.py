@@ -109,7 +109,9 @@ class AdminAnswers:
     def status(self, now: float) -> Status:
         """Return the full status, with up-to-date alerts."""
         self._update_alerts(now)
-        return status.status(self.cluster, self.routes.entries, self._all_alerts(now), self._operations())
+        alerts = self._all_alerts(now)
+        unix_time = self._wall(now) / 1000
+        return status.status(self.cluster, self.routes.entries, alerts, self._operations(), unix_time)
 
     def _all_alerts(self, now: float) -> list[AlertRecord]:
         alerts = self.own_alert_records(now) + self._cluster_alerts.records(self._wall(now), now)

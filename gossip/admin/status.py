@@ -39,6 +39,7 @@ from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert
 from gossip.admin import replica_status
+from gossip.admin.backup_ages import backup_ages
 from gossip.consensus.protocol import FIRST_CONFIG
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import find, move_condition, positions
@@ -61,7 +62,8 @@ def status(
     cluster: ClusterState,
     routes: Sequence[RouteEntry],
     alerts: Iterable[AlertRecord],
-    operations: Sequence[OperationRecord] = (),
+    operations: Sequence[OperationRecord],
+    unix_time: float,
 ) -> Status:
     """Build the full status."""
     records = (cluster.current(name) for name, state in cluster.states.items() if state in LIVING)
@@ -83,6 +85,7 @@ def status(
         disks=[*{(disk.node, disk.path): disk for host in hosts for disk in host.disks}.values()],
         # Only the host that has trimmed the history knows of that.
         database=max(databases, key=lambda database: database.is_history_short, default=None),
+        backups=backup_ages(cluster, unix_time),
         answered_by=cluster.node,
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,

@@ -72,6 +72,7 @@ def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
         "last_backup",
         "disks",
         "database",
+        "backups",
     }
     assert set(status["storage"]) == {"state", "lag_ops", "node"}
     for part, keys in STATUS_KEYS.items():

@@ -19,6 +19,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import NotifierReport, OperationRecord
@@ -244,6 +245,7 @@ class StatusSummary(AdminRecord):
     """When the newest verified scheduled backup was taken, in ISO 8601; "" if there is none."""
     disks: Sequence[DiskUsage] = fallback(())
     database: DatabaseUsage | None = fallback(None)
+    backups: BackupAges | None = fallback(None)
 
 
 class Status(StatusSummary, kw_only=True):

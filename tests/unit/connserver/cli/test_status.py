@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from connserver.cli import group
 from connserver.cluster.admin_api.status import ReplicaStatus
+from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import DatabaseUsage
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, group_status, node_status, process_status, replica_status
@@ -140,3 +141,13 @@ def test_the_history_shows_its_reach_and_its_reader(
     )
     output = " ".join(print_status(database=database))
     assert f"reaches back {text}, full not trimmed while PostgreSQL's process 7" in output
+
+
+@pytest.mark.parametrize("is_continuous", [True, False])
+def test_the_age_of_the_newest_saved_data_is_shown(print_status: PrintStatus, is_continuous: bool) -> None:
+    ages = BackupAges(
+        local_age_s=4.2, offsite_age_s=600, has_remote=True, is_offsite_continuous=is_continuous
+    )
+    lines = print_status(backups=ages)
+    assert "newest data in backups: local 4 seconds old, off-site 10 minutes old" in lines
+    assert any("copy_mode" in line for line in lines) != is_continuous

@@ -10,6 +10,7 @@ import pytest
 from connserver.cluster.messages import AlertRecord, GatewayReport, ProcessRecord, ProcessTable
 from connserver.limits import REPORT_TIMEOUT_MS
 from gossip.admin.status import merged_alerts, timestamp
+from gossip.metrics import backup_samples
 from gossip.workers.replication import LogProblem
 from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import WALL_MS, Mesh
@@ -69,6 +70,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "last_backup",
         "disks",
         "database",
+        "backups",
     ]
     assert status["cluster"] == "demo" and status["alerts"] == []
     assert status["nodes"][0] == {"name": "n1", "state": "alive", "incarnation": 1}
@@ -352,3 +354,22 @@ def test_a_plugin_that_cannot_be_loaded_is_an_alert(mesh: Mesh) -> None:
     (alert,) = mesh.alerts("n1")
     assert "toys 1.2 of group 0 on n2 cannot be loaded: no module named squeak." in alert
     assert "cannot become the group's primary" in alert
+
+
+def test_the_ages_of_backups_are_the_best_of_all_machines(mesh: Mesh) -> None:
+    start = WALL_MS / 1000
+
+    def report(node: str, local_s: int, offsite_s: int, role: str = "backup") -> None:
+        job = ProcessRecord(node, role, role, 50, "ready", 0, "", "")
+        progress = {"local_until": start - local_s, "offsite_until": start - offsite_s, "has_remote": True}
+        mesh.local(node, b"supervisor:9", ProcessTable(node, [job], {"usage": {"backup": progress}}))
+
+    assert mesh.result("n3", "status")["backups"] is None
+    report("n1", 100, 900)
+    report("n2", 200, 300)
+    report("n3", 50, 900, role="storage")  # its backups have been turned off
+    mesh.run(1.5)
+    ages = mesh.result("n3", "status")["backups"]
+    assert ages["offsite_age_s"] - ages["local_age_s"] == pytest.approx(200)
+    samples = backup_samples(mesh.hosts["n3"].machine.admin_answers.cluster, start)
+    assert [sample[1:] for sample in samples] == [(("local",), 100), (("offsite",), 300)]
