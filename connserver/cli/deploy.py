@@ -51,8 +51,9 @@ def deploy_command(
     """Deploy the game to Debian or Ubuntu servers over SSH.
 
     The first deployment installs this version of ConnServer and the game's libraries, runs `check
-    --production`, and starts the game as a systemd service. HTTPS and backups follow from [https] and
-    [backup] in cluster.toml. USER is root, or can use sudo without a password.
+    --production`, and starts the game as a systemd service. HTTPS follows from [https] in cluster.toml. The
+    game has backups by default, and at a terminal the command asks where to copy them.
+    USER is root, or can use sudo without a password.
 
     Later deployments update what has changed while players stay logged in. If a step fails, the command
     returns to the previous version as far as the game data allows, and says which one is serving. The
@@ -71,6 +72,7 @@ def deploy_command(
     from connserver.admin.deploy.execution import Execution
     from connserver.admin.deploy.machines import describe_deployment, plan_machines
     from connserver.admin.deploy.ssh import Server
+    from connserver.cli.offsite import ask_for_destination
     from connserver.config.differences import listed
     from connserver.config.load import load_for_other_host
 
@@ -79,6 +81,9 @@ def deploy_command(
     config = load_for_other_host(Path(context.find_root().obj["cluster"] or "cluster.toml"))
     with TerminalProgress() as progress:
         deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
+        if not (yes or dry_run) and ask_for_destination(deployment):
+            config = load_for_other_host(config.file)
+            deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
         systems = ", ".join(sorted({plan.server.system for plan in deployment.plans.values()}))
         echo(f"To deploy {config.cluster.name} to {listed([*deployment.plans])} ({systems}):")
         for step in describe_deployment(deployment):

@@ -1,0 +1,64 @@
+"""Sets up `[backup] copy_to` before the first deployment of a game, and tests the destination."""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import tomlkit
+
+from connserver.admin.backup.remote_copy import RemoteCopy
+from connserver.admin.deploy.machines import Deployment
+from connserver.config import BackupConfig, ClusterConfig
+from connserver.config.editing import with_values
+from connserver.config.schema import RCLONE_PATH
+from connserver.errors import ClusterError
+from connserver.util.text_file import decode_text
+
+RCLONE_FILE: Final = "rclone.secret"
+
+
+def needs_destination(deployment: Deployment) -> bool:
+    """Whether this is a first deployment with backups, and its cluster.toml does not mention `copy_to`."""
+    if any(plan.server.command for plan in deployment.plans.values()):
+        return False
+    written = tomlkit.parse(deployment.release.settings).get("backup", {})
+    return bool(deployment.release.config.backup.every_hours) and "copy_to" not in written
+
+
+def rclone_file(config: ClusterConfig) -> Path:
+    """The configuration that the server gets. The account's own would give it all the developer's remotes."""
+    return config.backup.rclone_config_file or config.file.with_name(RCLONE_FILE)
+
+
+def backup_settings(config: ClusterConfig, destination: str) -> BackupConfig:
+    """Return `[backup]` with this destination. Raises ClusterError unless it names a remote."""
+    if destination.startswith("/"):
+        raise ClusterError(
+            "a directory of the server cannot be tested from here; if it is on another disk, write it as "
+            "copy_to under [backup]"
+        )
+    if not (destination and RCLONE_PATH.accepts(destination)):
+        raise ClusterError("that is not a remote of rclone with a path, such as offsite:my-bucket/game")
+    return replace(config.backup, copy_to=destination, rclone_config_file=rclone_file(config))
+
+
+def try_destination(settings: BackupConfig, game_directory: Path) -> None:
+    """Upload, verify and delete a small file, as the backup job will. Raises ClusterError."""
+    name = f"connserver-test-{secrets.token_hex(8)}"
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, name).write_bytes(b"Written by `cs-cluster deploy` to test this destination.\n")
+        remote = RemoteCopy(settings, Path(folder), game_directory)
+        remote.upload(name)
+        remote.remove([name])
+
+
+def with_destination(config: ClusterConfig, destination: str) -> str:
+    """Return the text of cluster.toml with this destination. "" records that there is to be none."""
+    values = {"copy_to": destination}
+    if destination and config.backup.rclone_config_file is None:
+        values["rclone_config_file"] = RCLONE_FILE
+    return with_values(decode_text(config.file.read_bytes()), "backup", values)

@@ -1,0 +1,62 @@
+"""Asks where the backups of a game are to be copied, before its first deployment."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from typing import Final
+
+import click
+
+from connserver.admin.deploy import offsite
+from connserver.admin.deploy.machines import Deployment
+from connserver.admin.output_files import save
+from connserver.cli.host.deletions import is_attended
+from connserver.cli.output import echo
+from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
+
+NO_COPY: Final = "none"
+
+
+def ask_for_destination(deployment: Deployment) -> bool:
+    """Ask at a terminal, if the deployment needs it. Returns whether that has changed cluster.toml."""
+    if not (is_attended() and offsite.needs_destination(deployment)):
+        return False
+    config = deployment.release.config
+    echo("Backups on the server are lost with its disk. rclone can copy them to S3, SFTP and more.", err=True)
+    echo(f"Name a remote and a path, such as offsite:my-bucket/{config.cluster.name}.", err=True)
+    destination = _prompt(config)
+    save(config.file, offsite.with_destination(config, destination).encode())
+    echo(f'Wrote copy_to = "{destination}" into {config.file.name}.', err=True)
+    if destination:
+        echo(f"Keep {offsite.rclone_file(config).name}: a restore needs it.", err=True)
+    return True
+
+
+def _prompt(config: ClusterConfig) -> str:
+    """Return a destination that works, or "" if the operator wants none."""
+    while True:
+        answer: str = click.prompt(f"Copy backups to (or `{NO_COPY}`)", err=True).strip()
+        if answer.lower() == NO_COPY:
+            return ""
+        try:
+            settings = offsite.backup_settings(config, answer)
+            _offer_new_remote(config, answer.partition(":")[0])
+            echo(f"Testing {answer}", err=True)
+            offsite.try_destination(settings, config.file.parent)
+        except ClusterError as error:
+            echo(str(error), err=True)
+        else:
+            return answer
+
+
+def _offer_new_remote(config: ClusterConfig, remote: str) -> None:
+    if shutil.which("rclone") is None:
+        raise ClusterError("rclone is not installed here; get it from https://rclone.org/, and answer again")
+    file = offsite.rclone_file(config)
+    if file.is_file() and f"[{remote}]".encode() in file.read_bytes():
+        return
+    question = f"{file.name} has no remote named {remote}. Create it now with `rclone config`?"
+    if click.confirm(question, default=True, err=True):
+        subprocess.run(["rclone", "config", f"--config={file}"], cwd=config.file.parent, check=False)
