@@ -314,7 +314,7 @@ def _check_https_ports(config: ClusterConfig) -> Iterator[Problem]:
 
 def _check_backup_schedule(config: ClusterConfig) -> Iterator[Problem]:
     if config.backup.copy_to and not config.backup.every_hours:
-        yield Problem(("backup", "copy_to"), "no backups are taken, so none are copied; add every_hours = 24")
+        yield Problem(("backup", "copy_to"), "no backups are taken, so none are copied; set every_hours = 24")
 
 
 def _check_alert_files(config: ClusterConfig) -> Iterator[Problem]:

@@ -28,8 +28,9 @@ from connserver.config.local import (
 )
 from connserver.config.positions import Positions, Where, read_toml
 from connserver.config.reading import InvalidValue, Problem, Reader, absolute, did_you_mean
+from connserver.config.safe_defaults import opt_outs_in, with_safe_defaults
 from connserver.config.schema import ClusterConfig, ClusterSection, LocalConfig, SecretFiles
-from connserver.config.service_unit import service_state_dir
+from connserver.config.service_unit import runs_as_service, service_state_dir
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, parse_dsn
@@ -115,6 +116,9 @@ def load_cluster(
             config = for_developer(config, flags.developer)
         elif flags is None or flags.recalls_node:
             config = _with_last_node(config)
+        if not config.local.open_login:
+            is_service = runs_as_service(config.cluster.name, file, config.local.state_dir)
+            config = _with_defaults(config, document, is_service=is_service)
         if "partition_groups" not in (document.values or {}).get("cluster", {}) and "nodes" not in faulty:
             number = groups_without_setting(config)
             config = replace(config, cluster=replace(config.cluster, partition_groups=number))
@@ -127,7 +131,7 @@ def load_cluster(
 
 
 def load_for_other_host(path: Path) -> ClusterConfig:
-    """Read a cluster.toml without this host's settings and secret files. Raises ConfigError.
+    """Read a service's cluster.toml without this host's settings and secret files. Raises ConfigError.
 
     Only single keys are checked. The host that runs the file checks their combinations.
     """
@@ -138,6 +142,7 @@ def load_for_other_host(path: Path) -> ClusterConfig:
         config = replace(config, **reader.document(document.values))
         config = _with_jwks(config, document.values.get("auth"), reader)
         faults.place(document.name, document.text, reader.problems)
+        config = _with_defaults(config, document, is_service=True)
     faults.raise_if_any()
     return config
 
@@ -285,6 +290,11 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
             replaced=tuple((key, shared) for key, shared, own in replaced if own is not None),
         ),
     )
+
+
+def _with_defaults(config: ClusterConfig, document: Document, *, is_service: bool) -> ClusterConfig:
+    local = replace(config.local, is_service=is_service, opt_outs=opt_outs_in(document.values or {}))
+    return with_safe_defaults(replace(config, local=local))
 
 
 def _with_last_node(config: ClusterConfig) -> ClusterConfig:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass
+from dataclasses import dataclass, field, fields, is_dataclass, replace
 from hashlib import blake2b
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
@@ -207,6 +207,7 @@ class ReplicationConfig:
     """`[replication]`: when an entry is committed, and when a silent node is suspected to have crashed.
 
     Heartbeats are sent at least three times in `suspicion_ms`, whatever `heartbeat_ms` says.
+    If cluster.toml omits `durability`, `safe_defaults` chooses it.
     """
 
     durability: Literal["process", "power"] = rolling("process")
@@ -391,6 +392,12 @@ class LocalConfig:
     """A prefix of the digest of a plugin version that this host's workers must not import."""
     runs_as: Literal["production", "copy"] | None = rolling(None)
     """None lets `connserver.admin.copies` decide."""
+    is_service: bool = rolling(False)
+    """Whether a system service runs the cluster, or `deploy` is about to install one."""
+    opt_outs: tuple[str, ...] | None = rolling(None)
+    """See `safe_defaults`. None if they do not apply: under `dev`, and in releases up to 0.7.0."""
+    derived: tuple[str, ...] = rolling(())
+    """The settings whose values come from `safe_defaults`."""
 
 
 ONE_NODE: Final = (NodeConfig(name="n1", gateways=(Endpoint("127.0.0.1", 9_000),)),)
@@ -425,6 +432,17 @@ class ClusterConfig:
             if node.name == name:
                 return node
         raise KeyError(name)
+
+    def setting(self, key: str) -> Any:
+        """The value of a setting such as `log.level`."""
+        section, _, name = key.partition(".")
+        return getattr(getattr(self, section), name)
+
+    def with_setting(self, key: str, value: object) -> ClusterConfig:
+        """Return a copy in which a setting such as `log.level` has this value."""
+        section, _, name = key.partition(".")
+        changes: dict[str, Any] = {section: replace(getattr(self, section), **{name: value})}
+        return replace(self, **changes)
 
     @property
     def host_nodes(self) -> tuple[NodeConfig, ...]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +12,8 @@ from connserver import system
 
 SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 UNIT_PREFIX: Final = "connserver-"
+HOME_PREFIX: Final = "/opt/connserver-"
+"""With a cluster's name, the directory into which `deploy` installs it."""
 
 
 class ServiceUnit(NamedTuple):
@@ -57,3 +60,12 @@ def service_state_dir(cluster_file: Path) -> Path | None:
             if unit.cluster_file.resolve() == cluster_file.resolve():
                 return unit.state_dir
     return None
+
+
+def runs_as_service(cluster: str, cluster_file: Path, state_dir: Path) -> bool:
+    """Whether a system service runs the cluster in this state directory, or `deploy` is installing one."""
+    file = SYSTEM_UNITS / f"{UNIT_PREFIX}{cluster}.service"
+    if unit := read_unit(file):
+        return os.path.realpath(unit.state_dir) == os.path.realpath(state_dir)
+    # The unit may be written by hand, or be unreadable for the service's account.
+    return os.path.lexists(file) or cluster_file.is_relative_to(f"{HOME_PREFIX}{cluster}")

@@ -19,6 +19,7 @@ from typing import Any, Final, get_args
 from connserver.config.changes import Change, change_of
 from connserver.config.differences import Difference, differences
 from connserver.config.reading import Reader
+from connserver.config.safe_defaults import with_safe_defaults, without_safe_defaults
 from connserver.config.schema import CLUSTER_SECTIONS, HOST_KEYS, ClusterConfig, Endpoint
 from connserver.protocol.introspection import hints_of
 
@@ -27,8 +28,9 @@ NOT_SHARED: Final = frozenset({"file", "local"})
 
 def shared_text(config: ClusterConfig) -> str:
     """Serialize a configuration's shared settings. Equal strings mean equal settings."""
+    config = without_safe_defaults(config)
     for key, value in config.local.replaced:
-        config = _with_setting(config, key, value)
+        config = config.with_setting(key, value)
     document = {name: _document(config, section, getattr(config, name)) for name, section in _sections()}
     return json.dumps({name: value for name, value in document.items() if value}, sort_keys=True)
 
@@ -58,9 +60,10 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
             new = replace(new, **{key: getattr(own, key) for key in host_keys})
         merged = replace(merged, **{name: new})
     for key, _ in config.local.replaced:
-        replaced.append((key, _get_setting(merged, key)))
-        merged = _with_setting(merged, key, _get_setting(config, key))
-    return replace(merged, local=replace(config.local, replaced=tuple(replaced)))
+        replaced.append((key, merged.setting(key)))
+        merged = merged.with_setting(key, config.setting(key))
+    local = replace(config.local, replaced=tuple(replaced), derived=())
+    return with_safe_defaults(replace(merged, local=local))
 
 
 def changes(old: str, new: str) -> list[Difference]:
@@ -152,15 +155,3 @@ def _drop_unknown(hint: Any, document: Any) -> Any:
         return [_drop_unknown(get_args(hint)[0], table) for table in document]
     names = {item.name for item in fields(hint)}
     return {name: value for name, value in document.items() if name in names}
-
-
-def _get_setting(config: ClusterConfig, key: str) -> Any:
-    section, _, name = key.partition(".")
-    return getattr(getattr(config, section), name)
-
-
-def _with_setting(config: ClusterConfig, key: str, value: Any) -> ClusterConfig:
-    """Replace one setting, such as `log.level`."""
-    section, _, name = key.partition(".")
-    changes: dict[str, Any] = {section: replace(getattr(config, section), **{name: value})}
-    return replace(config, **changes)

@@ -15,6 +15,7 @@ from typing import Final
 import tomlkit
 
 from connserver.config import ClusterConfig
+from connserver.config.safe_defaults import OPT_OUTS
 from connserver.config.schema import Endpoint
 from connserver.config.shared import shared_text
 from connserver.util.addresses import is_loopback, is_wildcard
@@ -29,6 +30,9 @@ def settings_text(config: ClusterConfig) -> str:
     shared = json.loads(shared_text(config))
     cluster = {"name": config.cluster.name, "partition_groups": config.cluster.partition_groups}
     document = {"cluster": cluster | shared.pop("cluster", {}), **shared}
+    for setting in config.local.opt_outs or ():
+        section, _, key = setting.partition(".")
+        document.setdefault(section, {}).setdefault(key, OPT_OUTS[setting])
     if config.cluster.insecure_network:
         document["cluster"]["insecure_network"] = True
     if config.storage.dsn and config.storage.dsn_file is None:
@@ -68,7 +72,8 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
         notes.append("the embedded PostgreSQL instead of the external one")
     if domain := document.pop("https", {}).get("domain"):
         notes.append(f"no domain instead of {domain}")
-    if document.pop("backup", {}).get("every_hours"):
+    backup = document.pop("backup", {})
+    if backup.get("every_hours") or backup.get("copy_to"):
         notes.append("no scheduled backups")
     if document.pop("alerts", {}):
         notes.append("no webhook or heartbeat")

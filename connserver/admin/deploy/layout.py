@@ -8,9 +8,10 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from connserver.config import service_unit
 from connserver.errors import ClusterError
 
-HOME_PREFIX: Final = "/opt/connserver-"
+HOME_PREFIX: Final = service_unit.HOME_PREFIX
 """Followed by the cluster's name. All other names here are entries of that directory."""
 GAME: Final = "game"
 ENVIRONMENTS: Final = "environments"

@@ -38,6 +38,7 @@ from connserver.config import is_one_machine
 from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
 from connserver.config.differences import Difference, differences, listed
+from connserver.config.safe_defaults import with_safe_defaults
 from connserver.config.serialization import without_secrets
 from connserver.config.shared import (
     digest_of,
@@ -108,7 +109,10 @@ def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig
             f"this host runs {f'node {old.node}' if old.node else 'all nodes'}, and not only {new.node}. To "
             "change that, run `cs-cluster down`, then `cs-cluster up`"
         )
-    return without_secrets(replace(config, local=replace(new, node=old.node, state_dir=old.state_dir)))
+    local = replace(new, node=old.node, state_dir=old.state_dir)
+    if old.opt_outs is None:  # the supervisor of an earlier release would never restart for a safe default
+        local = replace(local, opt_outs=None)
+    return without_secrets(with_safe_defaults(replace(config, local=local)))
 
 
 def refuse_full_stop(changes: Sequence[Difference]) -> None:
@@ -128,6 +132,7 @@ def plan_change(
 
     Raises ClusterError for a change between one machine and several, except to a single node.
     """
+    config = with_safe_defaults(config)  # the number of machines may have changed
     text, first = shared_text(config), next(iter(running.values()))
     # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
     is_single = len(config.nodes) == 1 and config.local.node is not None

@@ -92,7 +92,8 @@ def test_an_empty_file_is_one_node_on_this_machine(folder: Path) -> None:
     config = load(folder, "")
     assert config.nodes[0].gateways == (Endpoint("127.0.0.1", 9000),)
     smallest = ClusterSection(partition_groups=1)
-    assert config == ClusterConfig(cluster=smallest, file=config.file, local=config.local)
+    expected = ClusterConfig(cluster=smallest, file=config.file, local=config.local)
+    assert config == expected.with_setting("replication.durability", "power")
 
 
 def test_every_fault_is_reported_at_once_with_its_line(folder: Path) -> None:
@@ -351,7 +352,7 @@ def test_the_digest_covers_only_settings_that_nodes_share(
         ("[gateway]\nkeepalive_ms = 1234", "gateway", False),
         ("[gateway]\npolicy_domains = ['*']", "gateway", False),
         ("[limits]\nfields = 65", "limits", False),
-        ("[replication]\ndurability = 'power'", "replication", False),
+        ("[replication]\ndurability = 'process'", "replication", False),
         ("[replication]\nsuspicion_ms = 500", "replication", False),
         ("[storage]\ndsn = 'host=db'", "storage", True),
         ("[storage]\narchive_interval_ms = 500", "storage", False),
