@@ -51,8 +51,9 @@ def recover_command(
     other replicas are discarded. The command refuses to run if a majority still has the log, or would have it
     once a stopped node is started, or if this node is cut off from all others.
 
-    If all groups are recovered from PostgreSQL, they resume from the same point in time, so no call between
-    groups is left half done. Otherwise the command also releases the objects that lost transactions hold.
+    If all groups need recovery, they resume from the same point in time, so no call between groups is left
+    half done. That can roll all of them back by a few seconds, even if you name only some; --newest and
+    --from prevent it. Otherwise the command also releases the objects that lost transactions hold.
 
     If the database belongs to another cluster, --all also takes it over, unless a process of that cluster is
     still connected to it.
@@ -109,6 +110,11 @@ def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
         lines.append(
             "If changes are lost, a transaction across groups can be torn: some of its objects keep its "
             "changes, and others do not. Objects that lost transactions still hold are released and listed."
+        )
+    if not plan.rewind.is_consistent:
+        lines.append(
+            "To return all groups to one moment of the backups instead, run `cs-cluster restore --at TIME` "
+            "with a time just before the failure."
         )
     if plan.replaced_groups:
         lines.append(describe_deletion(config, plan.replaced_groups))

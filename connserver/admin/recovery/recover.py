@@ -13,7 +13,7 @@ from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, operation
 from connserver.admin.polling import until
 from connserver.admin.recovery.loans import release_orphaned_loans
-from connserver.admin.recovery.rewind import RewindDecision, decide_rewind
+from connserver.admin.recovery.rewind import RewindDecision, decide_for_cluster, decide_for_sources
 from connserver.admin.recovery.sources import RecoverySource
 from connserver.admin.recovery.survey import ARCHIVE_TIMEOUT_S, Survey, await_query
 from connserver.admin.roles import OPERATOR
@@ -103,18 +103,44 @@ def recover(
         raise ClusterError(
             "the archive has a different cluster id, and can only be taken over as a whole: use --all"
         )
-    sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
+    sources, rewind = _choose_state(
+        admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
+    )
     status = admin.call(GetStatus())
     can_lend = status.level >= FeatureLevel.CLUSTER_TIME
     if not sources:  # an earlier run may have ended before it released the loans
         return _release_loans(admin, Recovered(groups=[]), warn) if can_lend else Recovered(groups=[])
-    rewind = decide_rewind(admin, sources, newest=newest, is_foreign=is_foreign)
-    plan = RecoveryPlan(sources, owner, rewind, can_lend and len(status.groups) > 1 and not rewind.rewinds)
+    plan = RecoveryPlan(sources, owner, rewind, can_lend and not rewind.is_consistent)
     approve(plan)
     if is_foreign or plan.replaced_groups or plan.rewind.rewinds:
         _take_archive(admin, plan)
+    if rewind.rewinds and len(sources) < len(status.groups):
+        warn("The other groups are rolled back too, but stay down until `cs-cluster recover --all`.")
     result = _begin_eras(admin, sources)
     return _release_loans(admin, result, warn) if can_lend and not rewind.rewinds else result
+
+
+def _choose_state(
+    admin: Admin,
+    survey: Survey,
+    groups: Sequence[int],
+    *,
+    node: str | None,
+    from_archive: bool,
+    newest: bool,
+    is_foreign: bool,
+) -> tuple[list[RecoverySource], RewindDecision]:
+    """Choose a state that is consistent across all groups if there is one, and otherwise the newest."""
+    for group in groups:
+        route_of(admin, group)  # refuses a group that does not exist
+    decision = None
+    may_discard_logs = node is None and not newest and not is_foreign
+    if may_discard_logs and (everything := survey.rewind_sources(from_archive=from_archive)):
+        decision = decide_for_cluster(admin, everything, from_archive=from_archive)
+        if decision is not None and decision.rewinds:
+            return [each.source for each in everything if not groups or each.source.group in groups], decision
+    sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
+    return sources, decision or decide_for_sources(admin, sources, newest=newest, is_foreign=is_foreign)
 
 
 def _release_loans(admin: Admin, result: Recovered, warn: Callable[[str], None]) -> Recovered:

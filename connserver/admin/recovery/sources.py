@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from connserver.cluster.last_copy import describe_risk
@@ -118,6 +119,19 @@ class RecoverySource:
         return f"the archive, loaded by {self.node}" if self.archive else f"the log of {self.node}"
 
 
+@dataclass(frozen=True, slots=True)
+class RewindSource:
+    """How a group continues if all groups are rewound. `unarchived` counts the ops that only a log has."""
+
+    source: RecoverySource
+    has_log: bool
+    unarchived: int
+
+
+class _UnarchivedCommits(ClusterError):
+    """The archive was requested, but a log has more."""
+
+
 def asks_for_recovery(flag: bool | None, problem: str) -> bool:
     """Whether a replica cannot continue by itself. Without a flag, an earlier release has answered."""
     return "`cs-cluster recover`" in problem if flag is None else flag
@@ -159,6 +173,28 @@ def choose_source(
     if from_archive or not best.has_log or is_archive_ahead:
         return _from_archive(group, best, archive, states)
     return _from_log(group, best, archive, states, unreachable)
+
+
+def choose_rewind_source(
+    group: int, replicas: Sequence[str], states: Sequence[LogState], archive: Archive, *, from_archive: bool
+) -> RewindSource | None:
+    """Return None unless the group can be recovered now, and the archive can take the place of its logs."""
+    try:
+        with suppress(_UnarchivedCommits):  # a rewind gives them up
+            choose_source(group, replicas, states, archive, from_archive=from_archive)
+    except ClusterError:
+        return None
+    if archive.error:
+        return None
+    best = _best_log(states)
+    has_log = best.has_log and best.fits(archive)
+    if has_log and (archive.era < best.era or archive.op < best.base):
+        return None  # the database was emptied, or has gone back to an older state
+    era, view = _above(archive, states)
+    loss = "the changes after the last moment that all groups have in common are lost"
+    # The rewind raises the archive's era, which supersedes the logs. A node may have cached the former one.
+    source = RecoverySource(group, best.node, True, archive.op, loss, (max(era, archive.era + 1), view))
+    return RewindSource(source, has_log, best.head - archive.op if has_log else 0)
 
 
 def _choose_with_foreign_archive(
@@ -307,7 +343,7 @@ def _from_log(
 def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence[LogState]) -> RecoverySource:
     if best.has_log and best.fits(archive) and not archive.error and archive.op < best.commit:
         unarchived = best.commit - archive.op
-        raise ClusterError(
+        raise _UnarchivedCommits(
             f"{best.node} has {unarchived} committed operations of group {group} that are not in the "
             f"archive; `cs-cluster recover {group} --from {best.node}` keeps them"
         )

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
@@ -12,7 +13,9 @@ from connserver.admin.recovery.sources import (
     Archive,
     LogState,
     RecoverySource,
+    RewindSource,
     asks_for_recovery,
+    choose_rewind_source,
     choose_source,
 )
 from connserver.admin.status import live_nodes, route_of
@@ -49,7 +52,7 @@ class Survey:
 
     def __init__(self, admin: Admin, warn: Callable[[str], None]) -> None:
         self._admin = admin
-        self._warn = warn
+        self._warn = cache(warn)  # a group can be inspected twice, but each warning appears once
 
     def refuse_isolated_node(self) -> None:
         """Raise ClusterError if this node is cut off from the others, which may be serving all groups."""
@@ -92,15 +95,7 @@ class Survey:
             served = status.groups[group].state == "ready"
             if not groups and served and not is_foreign:
                 continue
-            reachable = [name for name in replicas if name in live]
-            states, archive = self._inspect(status.groups[group], reachable)
-            if not states and len(reachable) == len(replicas):
-                # Every log since the last move is lost, and the move's target nodes wait for it in vain.
-                others, archive = self._inspect(
-                    status.groups[group], [name for name in live if name not in replicas]
-                )
-                states = [state for state in others if state.needs_recovery]
-                replicas = [state.node for state in states] or replicas
+            replicas, states, archive = self._find_copies(status.groups[group], replicas, live)
             try:
                 sources.append(
                     choose_source(
@@ -112,6 +107,34 @@ class Survey:
                     raise
                 self._warn(f"group {group} is not changed: {error}")
         return sources
+
+    def rewind_sources(self, *, from_archive: bool) -> list[RewindSource]:
+        """Return a source for every group, or none unless there are several and all can be rewound."""
+        status = self._admin.call(GetStatus())
+        if len(status.groups) == 1 or any(group.state == "ready" for group in status.groups):
+            return []
+        sources = []
+        for group in status.groups:
+            replicas = route_of(self._admin, group.id).replicas
+            copies = self._find_copies(group, replicas, live_nodes(status))
+            source = choose_rewind_source(group.id, *copies, from_archive=from_archive)
+            if source is None:
+                return []
+            sources.append(source)
+        return sources
+
+    def _find_copies(
+        self, group: GroupStatus, replicas: list[str], live: Collection[str]
+    ) -> tuple[list[str], list[LogState], Archive]:
+        """Return the nodes that should hold a group, and its state on them and in the archive."""
+        reachable = [name for name in replicas if name in live]
+        states, archive = self._inspect(group, reachable)
+        if not states and len(reachable) == len(replicas):
+            # Every log since the last move is lost, and the move's target nodes wait for it in vain.
+            others, archive = self._inspect(group, [name for name in live if name not in replicas])
+            states = [state for state in others if state.needs_recovery]
+            replicas = [state.node for state in states] or replicas
+        return replicas, states, archive
 
     def _inspect(self, group: GroupStatus, nodes: Sequence[str]) -> tuple[list[LogState], Archive]:
         """Return the state of a group on those of `nodes` that answer, and in the archive."""

@@ -386,9 +386,10 @@ class TestRecover:
                 "for 2 calls from group 0 to group 1, only the receiver's side",
             ),
             (["--all"], "", False, "Calls between groups are incomplete: for 2 calls"),
-            (["1"], "2026-12-20 21:00:00", False, "for 1 call from group 1 to group 2, only the sender's"),
+            (["1"], "2026-12-20 21:00:00", True, "The other groups are rolled back too"),
+            (["1"], "", False, "for 1 call from group 1 to group 2, only the sender's"),
             (
-                ["2"],
+                ["2", "--newest"],
                 "2026-12-20 21:00:00",
                 False,
                 "Calls between groups are incomplete: for 1 call from group 1",
@@ -413,6 +414,65 @@ class TestRecover:
         result = run("recover", *arguments, "--yes")
         assert text in result.output, result.exception
         assert [request["back"] for request in lost.requests("recover.take")] == [True] * back
+        assert ("restore --at TIME" in result.output) != back
+
+    @pytest.fixture
+    def all_down(self, lost: FakeCluster) -> FakeCluster:
+        """Only n3 has the logs, each with 20 operations that the archive lacks."""
+        for row in lost.routes:
+            row["state"] = "unavailable"
+        lost.world["complete_at"] = "2026-12-20 21:00:00"
+        lost.on["recover.take"] = lambda **arguments: {"state": "taken"}
+        return lost
+
+    @pytest.mark.parametrize(
+        ("arguments", "groups"), [(["--all"], [0, 1, 2]), (["--all", "--archive"], [0, 1, 2]), (["1"], [1])]
+    )
+    def test_surviving_logs_yield_to_a_consistent_state(self, all_down, arguments, groups) -> None:
+        result = run("recover", *arguments, "--yes")
+        assert result.exit_code == 0
+        assert "lose 60 later operations" in result.output
+        assert [request["back"] for request in all_down.requests("recover.take")] == [True]
+        begun = [
+            (each["group"], each["archive"], each["above"]) for each in all_down.requests("recover.begin")
+        ]
+        assert begun == [(number, True, (2, 4)) for number in groups]
+
+    def recover_from_logs(self, cluster: FakeCluster, *arguments: str) -> str:
+        result = run("recover", "--all", *arguments, "--yes")
+        assert result.exit_code == 0
+        assert "group 1 from the log of n3" in result.output
+        assert not cluster.requests("recover.take")
+        return result.output
+
+    @pytest.mark.parametrize("arguments", [["--newest"], ["--from", "n3"]])
+    def test_the_operator_can_keep_the_logs(self, all_down, arguments) -> None:
+        assert "restore --at TIME" in self.recover_from_logs(all_down, *arguments)
+
+    def test_logs_that_are_known_to_be_consistent_are_kept(self, all_down) -> None:
+        all_down.archive["op"] = 100
+        assert "restore --at" not in self.recover_from_logs(all_down)
+
+    def test_a_served_group_is_never_rolled_back(self, all_down) -> None:
+        all_down.routes[0]["state"] = "ready"
+        assert "restore --at TIME" in self.recover_from_logs(all_down)
+
+    @pytest.mark.parametrize("archive", [{"era": 0, "op": 0}, {"state": "failed", "error": "it is down"}])
+    def test_logs_are_kept_without_the_archive(self, all_down, archive) -> None:
+        all_down.logs["n3"]["base"] = 0
+        all_down.archive |= archive
+        assert "restore --at TIME" in self.recover_from_logs(all_down)
+
+    @pytest.mark.parametrize(("head", "behind_s"), [(5_000, 1.0), (100, 3_600.0)])
+    def test_a_stalled_archive_replaces_logs_only_on_request(self, all_down, head, behind_s) -> None:
+        all_down.logs["n3"]["head"] = head
+        all_down.world["behind_s"] = behind_s
+        assert "All groups are rolled back" in run("recover", "--all", "--archive").output
+        assert "With --archive" in self.recover_from_logs(all_down)
+
+    def test_an_unknown_group_rolls_nothing_back(self, all_down) -> None:
+        assert isinstance(run("recover", "0", "7", "--yes").exception, ClusterError)
+        assert not all_down.requests("recover.take")
 
     def test_nothing_goes_back_before_all_groups_are_known(self, lost: FakeCluster) -> None:
         lost.logs = {name: replica_log(name, "recovering") for name in NODES}
