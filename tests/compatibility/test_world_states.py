@@ -1,4 +1,4 @@
-"""Release 0.6.0 and this one read each other's replicas of a world's state, and messages in flight."""
+"""Earlier releases and this one read each other's replicas of a world's state, and messages in flight."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ import pytest
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
 
-pytestmark = pytest.mark.parametrize("release", ["0.6.0"], indirect=True, scope="session")
+pytestmark = pytest.mark.parametrize(
+    ("release", "level"), [("0.6.0", 8), ("0.7.0", 9)], indirect=["release"], scope="session"
+)
 
 PROGRAM = """
 from connserver.world import Avatar, TileMap, World, WorldState
@@ -34,7 +36,7 @@ def days():
     return sorted({call(world, name, "sky.day")["result"] for name in "abcdefgh"})
 
 world = TestWorld([plugin])
-world._cluster.set_level(8)
+world._cluster.set_level(LEVEL)
 if file.exists():
     with world.hold():
         for number, rows in enumerate(msgpack.unpackb(file.read_bytes())[1]):
@@ -51,8 +53,11 @@ world.check()
 """
 
 
-def test_a_worlds_state_survives_an_upgrade_and_its_rollback(release: Release, tmp_path: Path) -> None:
-    program = f"{Path(boards.__file__).read_text()}file = Path({str(tmp_path / 'world')!r})\n{PROGRAM}"
+def test_a_worlds_state_survives_an_upgrade_and_its_rollback(
+    release: Release, level: int, tmp_path: Path
+) -> None:
+    program = f"{Path(boards.__file__).read_text()}file = Path({str(tmp_path / 'world')!r})\n"
+    program += f"LEVEL = {level}\n{PROGRAM}"
     seen = [
         output_of(run_python("-P", "-c", program, environment=environment)).splitlines()
         for environment in (release.environment, None, release.environment)

@@ -23,7 +23,7 @@ import pytest
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
-from tests.compatibility.releases import Release
+from tests.compatibility.releases import RELEASES, Release
 from tests.deploy.server import BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
@@ -382,9 +382,10 @@ def test_releases_follow_each_other(game, table):
 
 
 @pytest.mark.timeout(600)
-def test_a_server_of_release_0_6_0_gets_a_new_setting_while_a_library_is_removed(game):
+@pytest.mark.parametrize("release", ["0.6.0", RELEASES[-1]])
+def test_a_server_of_an_earlier_release_gets_a_new_setting_while_a_library_is_removed(game, release):
     server = game.server
-    source = Release.unpacked("0.6.0", server.folder / "release").folder
+    source = Release.unpacked(release, server.folder / "release").folder
     game.deploy(Version(1))
     # Start over with the same files, in an environment that has the release.
     server.run("cs-cluster service remove && rm -r /var/lib/connserver")

@@ -164,9 +164,8 @@ def test_states_work_during_and_after_an_upgrade(tmp_path: Path) -> None:
             node.run("balance")  # gives each release a primary, unless its node has been starved of CPU
             states.play(worlds, number)
         plugin_folder(game, "game", states.CASTLE + states.SHOP, "1.1")
-        assert "upgrade --finish" in node.run("plugin", "reload", "game").stderr
+        run(node, "plugin", "reload", "game")  # the last release has game states too
         run(node, "upgrade", "--finish")
-        run(node, "plugin", "reload", "game")
         states.play(worlds, 5)
         assert [client.call("shop.price")["result"] for client in clients] == [1] * 4
 

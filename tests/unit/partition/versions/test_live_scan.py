@@ -19,6 +19,7 @@ from partition.process import polled_command
 from partition.process.plugin_commands import PluginCommands
 from partition.versions.version_manager import new_version_manager
 from tests.support.plugin_folders import plugin_folder
+from tests.support.states import SHOP
 
 pytestmark = pytest.mark.slow
 
@@ -187,3 +188,8 @@ def test_a_later_rollback_keeps_the_migrations_of_an_earlier_one(worker):
     assert worker.world.fields(worker.ann)["ore"] == "gold"
     worker.ask(SWITCH, RENAMED + "# a fix")
     assert len(worker.versions.current.plugin_set.digests) == 2
+
+
+def test_game_states_wait_for_the_end_of_an_upgrade(worker):
+    worker.world._cluster.set_level(FeatureLevel.RETRIES)
+    assert "upgrade --finish" in worker.ask(CHECK, GAME + SHOP).error
