@@ -31,13 +31,20 @@ def gateway_advice(
     cut_off = {entry.group for entry in routes if cluster.is_cut(cluster.node, entry.node)}
     if cut_off:
         cut_off -= misplaced(cluster, routes).keys()  # these are about to move to a node that it reaches
-    # No gateway reaches a group whose only replica is restarting here, whatever their last reports say.
-    restarting = {
-        entry.group for entry in routes if entry.state == STARTING and [*entry.replicas] == [cluster.node]
-    }
+    restarting = {entry.group for entry in routes if _is_served_nowhere(cluster, entry)}
     leave = _reason_to_leave(cluster, cut_off.union(missing) - restarting)
     at_once = bool(leave) and (cluster.is_isolated or bool(cut_off))
     return GatewayAdvice(leave, cluster.settings, at_once, cluster.level)
+
+
+def _is_served_nowhere(cluster: ClusterState, route: RouteEntry) -> bool:
+    """Whether no gateway can reach a group, although the other nodes' last reports may still say so."""
+    if route.state != STARTING:
+        return False
+    if [*route.replicas] == [cluster.node]:
+        return True
+    # A node that is cut off sees a failover where the others see a working primary.
+    return not cluster.is_isolated and not cluster.is_cut(cluster.node, route.node)
 
 
 def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:

@@ -57,6 +57,13 @@ def test_no_gateway_leaves_while_the_only_replica_restarts_on_its_node() -> None
     assert advice("n1", stale) and not advice("n1", stale, routes=[route])
 
 
+def test_no_gateway_leaves_while_a_replicated_group_restarts() -> None:
+    stale: dict[str, Collection[int]] = {"n1": [0], "n2": [], "n3": []}
+    route = Mock(group=0, node="n2", state="starting", replicas=["n1", "n2", "n3"])
+    assert not advice("n1", stale, routes=[route])
+    assert "cut off" in advice("n1", stale, routes=[route], n2="unreachable", n3="unreachable")
+
+
 def test_no_client_loses_a_group_by_moving() -> None:
     assert not advice("n3", {"n1": [2], "n2": "-", "n3": [0]})
 
