@@ -803,6 +803,7 @@ class Events {
 class ServerClock {
  public:
   double rtt() const { return rtt_; }
+  double latest_rtt() const { return samples_.empty() ? 0 : samples_.back().rtt; }
 
   /// Adds a sample. `sent_at` and `now` are local times.
   void sample(double sent_at, double server_time, double now) {
@@ -2180,7 +2181,10 @@ class Client final : public Shared {
         std::any_of(rooms_.begin(), rooms_.end(), [](const auto& entry) { return entry.second->is_live_; });
     // If every gateway timed out, the network may be slow.
     const bool is_slow = silent_gateways_ >= static_cast<int>(gateways.size());
-    silence_ms_ = is_slow ? PATIENT_MS : is_live ? detail::LIVE_SILENCE_MS : detail::SILENCE_MS;
+    const Ms usual_ms = is_live ? detail::LIVE_SILENCE_MS : detail::SILENCE_MS;
+    // On a slow line, each check waits for a round trip, or no ping could be answered in time.
+    const Ms slow_line_ms = static_cast<Ms>(CHECKS * server_clock_.latest_rtt() * 1000);
+    silence_ms_ = is_slow ? PATIENT_MS : std::clamp<Ms>(slow_line_ms, usual_ms, PATIENT_MS);
     checks_ = checks;
     check_at_ = now_ + silence_ms_ / CHECKS;
     if (state_ == State::ready && !checks && !is_live && calls_.empty())

@@ -116,12 +116,14 @@ class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
   #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
+  latestRtt = 0;
   unixOffset = 0;  // Unix time minus this clock, which shows world time
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
   sample(sentAt, serverTime, now, unixOffset = 0) {
     this.unixOffset = unixOffset;
     const rtt = now - sentAt, offset = serverTime + rtt / 2 - now;
+    this.latestRtt = rtt;
     this.read(now);
     // The round trip cannot explain such a difference: one of the clocks was set, or the device slept.
     if (abs(offset - this.#target) > CLOCK_STEP_S + rtt / 2) this.#samples = [];
@@ -2312,7 +2314,10 @@ export class Client extends Shares {
     // if every gateway timed out, the network may be slow
     const slow = this.#silentGateways - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
     const doublings = this.state !== "connecting" ? min(slow, 3) : this.#isPatient ? 4 : 0;
-    const limit = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS), slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
+    // On a slow line, each check waits for a round trip, or no ping could be answered in time.
+    const slowLineMs = min(3 * Math.round(this.#clock.latestRtt * 1000), SLOW_NETWORK_MS);
+    const usualMs = max(live ? LIVE_SILENCE_MS : SILENCE_MS, slowLineMs);
+    const limit = max(silenceMs ?? usualMs, slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
     // an idle client delays the ping by the time it has been idle, up to the keepalive interval
     const time = now();
     const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));

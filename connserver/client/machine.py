@@ -319,7 +319,10 @@ class Machine:
     @property
     def _silence_s(self) -> float:
         """The silence timeout. It is raised once every gateway has timed out, as the network may be slow."""
-        silence = self._fixed_silence_s or (CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S)
+        usual_s = CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S
+        # On a slow line, each check waits for a round trip, or no ping could be answered in time.
+        slow_line_s = min(CHECKS * self.clock.latest_rtt, CLIENT_LOGIN_TIMEOUT_S)
+        silence = self._fixed_silence_s or max(usual_s, slow_line_s)
         return (
             silence if self._silent_gateways < self._address_count else max(silence, CLIENT_LOGIN_TIMEOUT_S)
         )

@@ -104,6 +104,11 @@ def test_a_throwing_callback_and_blocked_storage(tmp_path: Path) -> None:
     assert subprocess.check_output([program], text=True).split() == ["warned", "threw", "threw", "ended"]
 
 
+def test_the_silence_timeout_follows_a_slow_line(tmp_path: Path) -> None:
+    program = compiled(DRIVER.with_name("slow_line.cpp"), tmp_path / "slow_line", "-fno-access-control")
+    assert subprocess.check_output([program], text=True).split() == ["7500", "10000", "4500"]
+
+
 def test_netcode_vectors(driver: str) -> None:
     check_vectors([driver, "vectors"], unsupported=["update"])
 

@@ -251,6 +251,14 @@ def test_freed_listeners_bytes_and_blocked_storage() -> None:
     play(story, {})
 
 
+def test_unreferenced_rooms_report_their_end_and_a_slow_line_gets_more_time() -> None:
+    async def story(driver: InJavaScript, _: list[str]) -> None:
+        result = await driver.do({"do": "run", "file": "res://endings.gd"})
+        assert result["ok"] == {"left": ["closed", "kicked"], "slow_line_ms": 10_000}
+
+    play(story, {})
+
+
 def test_the_editor_imports_the_project_without_warnings() -> None:
     with native.started(engine.project(engine.LIBRARY), "--import") as editor:
         output = editor.communicate(timeout=START_S)[0]

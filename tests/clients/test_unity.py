@@ -156,6 +156,11 @@ def test_world_scenarios(netcode: list[str]) -> None:
 
 
 @needs_mono
+def test_the_silence_timeout_follows_a_slow_line(netcode: list[str]) -> None:
+    assert printed(netcode, "slow_line") == [4_500, 7_500, 10_000]
+
+
+@needs_mono
 def test_slide_vectors(netcode: list[str]) -> None:
     world_scenarios.check_slides(printed(netcode, "slide", world_scenarios.SLIDE_VECTORS.read_text()))
 

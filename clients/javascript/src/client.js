@@ -413,7 +413,10 @@ export class Client extends Shares {
     // if every gateway timed out, the network may be slow
     const slow = this.#silentGateways - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
     const doublings = this.state !== "connecting" ? min(slow, 3) : this.#isPatient ? 4 : 0;
-    const limit = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS), slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
+    // On a slow line, each check waits for a round trip, or no ping could be answered in time.
+    const slowLineMs = min(3 * Math.round(this.#clock.latestRtt * 1000), SLOW_NETWORK_MS);
+    const usualMs = max(live ? LIVE_SILENCE_MS : SILENCE_MS, slowLineMs);
+    const limit = max(silenceMs ?? usualMs, slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
     // an idle client delays the ping by the time it has been idle, up to the keepalive interval
     const time = now();
     const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));

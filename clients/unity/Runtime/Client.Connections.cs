@@ -180,7 +180,14 @@ namespace ConnServer
         /// <summary>
         /// The silence timeout. It is raised once every gateway has timed out, as the network may be slow.
         /// </summary>
-        long CurrentSilenceMs() => silentGateways >= gateways.Length ? PatientMs : IsLive() ? LiveSilenceMs : SilenceMs;
+        long CurrentSilenceMs()
+        {
+            if (silentGateways >= gateways.Length)
+                return PatientMs;
+            // On a slow line, each check waits for a round trip, or no ping could be answered in time.
+            long slowLineMs = Math.Min((long)(Checks * serverClock.LatestRtt * 1000), PatientMs);
+            return Math.Max(IsLive() ? LiveSilenceMs : SilenceMs, slowLineMs);
+        }
 
         bool IsLive()
         {

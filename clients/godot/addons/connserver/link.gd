@@ -437,4 +437,6 @@ func _time_reply(reply: Dictionary, sent_at: float) -> void:
 func _sample_clock(sent_at: float, server_time: float, reply: Dictionary) -> void:
 	if server_time:
 		clock.unix_offset = reply.get("unix_offset", 0.0)
-		clock.sample(sent_at, server_time, ConnServerShared.clock.call())
+		var received_at: float = ConnServerShared.clock.call()
+		clock.sample(sent_at, server_time, received_at)
+		silence.latest_rtt_ms = roundi((received_at - sent_at) * 1000)

@@ -279,4 +279,10 @@ func _forget_session() -> void:
 func _emit_left() -> void:
 	if not _has_emitted_left:
 		_has_emitted_left = true
-		_deferred.append(left.emit.bind(_end_reason))
+		# A signal or method does not keep its object alive, but a bound argument does. The session
+		# has dropped this room, and the emissions that are queued before this one need it too.
+		_deferred.append(_emit_left_of.bind(self))
+
+
+static func _emit_left_of(room: ConnServerRoom) -> void:
+	room.left.emit(room._end_reason)

@@ -11,6 +11,7 @@ var keepalive_ms := 30000
 var abandoned := 0
 ## When the last message other than a heartbeat arrived.
 var last_traffic_at := 0
+var latest_rtt_ms := 0
 
 var _limit := Constants.SILENCE_MS
 var _check_at := 0
@@ -22,6 +23,8 @@ var _checks := 0  # silent checks since the last message
 ## that the client has been idle, up to the keepalive interval.
 func heard(now: int, is_live: bool, is_idle: bool) -> void:
 	_limit = Constants.LIVE_SILENCE_MS if is_live else Constants.SILENCE_MS
+	# On a slow line, each check waits for a round trip, or no ping could be answered in time.
+	_limit = clampi(CHECKS * latest_rtt_ms, _limit, PATIENT_MS)
 	if abandoned >= gateways:  # if every gateway timed out, the network may be slow
 		_limit = PATIENT_MS
 	_checks = 0

@@ -171,7 +171,12 @@ func _join() -> void:
 
 func _on_left(why: String) -> void:
 	_show_delayed(INF)
-	_notify(left, [why])
+	# The bound argument keeps this world alive, even if an earlier handler joins it anew.
+	_client._session.deferred.append(_emit_left_of.bind(self, why))
+
+
+static func _emit_left_of(world: ConnServerWorld, why: String) -> void:
+	world.left.emit(why)
 
 
 func _has_ended() -> bool:
