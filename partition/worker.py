@@ -297,7 +297,7 @@ class Worker:
             log.info("plugins.stored", plugins=stored.summary, rolled_back=", ".join(newer))
         run_in_main_thread(self._loop, lambda: self._plugins.load_from(store, last_resort=last_resort))
         table = self._plugins.current.table
-        table.refuse_unreadable(store)
+        table.refuse_unreadable(store, table if stored is not None else None)
         store.bind(table.kinds)
         store.read_indexes(table.kinds, len(store))
 

@@ -363,9 +363,20 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
             raise ClientError("not_found", f"{format_oid(oid)} is not the id of {kinds[0].name} {name!r}")
         return kind
 
-    def refuse_unreadable(self, store: Store) -> None:
-        """PluginLoadError if objects are stored in a schema that cannot be migrated to the plugin's."""
-        self.refuse_schemas(store.schemas())
+    def refuse_unreadable(self, store: Store, running: PluginTable | None = None) -> None:
+        """PluginLoadError if objects are stored in a schema that cannot be migrated to the plugin's.
+
+        Entities that are too new for the group's `running` plugins as well are tolerated. They have arrived
+        from a group with a later version, and this group must be able to start in order to get that version.
+        """
+        stored = dict(store.schemas())
+        for name, schemas in stored.items():
+            kind = running.kinds.by_name.get(name) if running is not None else None
+            if kind is not None and issubclass(kind.cls, Entity):
+                stored[name] = {
+                    schema for schema in schemas if kind.down.keys() >= set(range(kind.schema, schema))
+                }
+        self.refuse_schemas(stored)
 
     def refuse_schemas(self, stored: Mapping[str, set[int]]) -> None:
         """Like `refuse_unreadable`, given the schemas in which each kind's objects are stored."""

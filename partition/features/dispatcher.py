@@ -94,11 +94,12 @@ class Dispatcher(BaseDispatcher):
             level=KNOWN,
             topology=observer.topology,
         )
+        self.plugins = plugins
         self.use(plugins)
 
     def use(self, plugins: PluginTable) -> None:
         """Use these plugins from the next call on; PluginLoadError if they cannot read a stored object."""
-        plugins.refuse_unreadable(self.store)
+        plugins.refuse_unreadable(self.store, self.plugins)
         self.plugins = plugins
         self._incidents.clear_failing()
         self._set_environment(plugins=plugins)

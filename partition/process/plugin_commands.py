@@ -364,7 +364,7 @@ class PluginCommands:
         # Waiting inputs run with the old code, and may create objects that the new code cannot read.
         group.run_inputs()
         try:
-            new.table.refuse_unreadable(group.store)
+            new.table.refuse_unreadable(group.store, self._versions.current.table)
             if check is not None:
                 self._forget_check()
                 fixed = remember_options(plan.before.fixed, self._versions.current.table)

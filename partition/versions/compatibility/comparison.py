@@ -13,7 +13,7 @@ from msgspec import Struct
 from partition.versions.compatibility.containers import ShapeComparer
 from partition.versions.compatibility.declarations import Declarations, Declared
 from partition.versions.compatibility.differences import HARMFUL, Difference, Effect, Place
-from partition.versions.compatibility.shapes import ANY
+from partition.versions.compatibility.shapes import ANY, dotted
 
 
 class Comparison(Struct, frozen=True):
@@ -35,6 +35,23 @@ def compare(old: Declarations, new: Declarations) -> Comparison:
         },
         [*_broken_requests(old, new), *_broken_updates(old, new)],
     )
+
+
+def unreadable_by_old(old: Declared, new: Declared) -> list[str]:
+    """Return the places where `new` can write values that `old` rejects, and that no migration covers."""
+    forwards = _differences(old, new)
+    places = {str(each.place) for each in forwards if each.effect is Effect.ONE_WAY}
+    if old.schema == new.schema:
+        migrated = {
+            dotted(each.place.new[:1]) for each in forwards if each.effect not in (*HARMFUL, Effect.HIDES)
+        }
+        for each in _differences(new, old):
+            if (
+                each.effect in (Effect.REJECTS, Effect.UNLISTED)
+                and dotted(each.place.old[:1]) not in migrated
+            ):
+                places.add(str(each.place))
+    return sorted(places)
 
 
 def _differences(old: Declared, new: Declared) -> list[Difference]:

@@ -16,8 +16,8 @@ from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from connserver.world.entity import SERVER_FIELDS
 from partition.declared.plugin_table import PluginTable
-from partition.objects.schema.kinds import USER
-from partition.versions.compatibility.comparison import compare
+from partition.objects.schema.kinds import USER, Kind
+from partition.versions.compatibility.comparison import compare, unreadable_by_old
 from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
 from partition.versions.compatibility.differences import Difference, Effect
 from partition.versions.compatibility.findings import Findings
@@ -214,10 +214,40 @@ class Scan:
                 *self._work.canary_impacts(),
                 *self._stalled_transactions(),
                 *self._stalled_searches(),
+                *self._stranded_entities(),
             ],
-            has_new_migrations=bool(Counter(self._new.migrations) - Counter(self._old.migrations)),
+            has_new_migrations=self._has_new_migrations(),
             declarations=self._remembered().packed(),
         )
+
+    def _entity_kinds(self) -> list[Kind]:
+        """Return the kinds of both versions whose objects move between groups."""
+        kinds = [self._table.kinds.by_name[name] for name in self._kinds if self._old.kinds[name].is_running]
+        return [kind for kind in kinds if kind.cls in self._table.entities]
+
+    def _has_new_migrations(self) -> bool:
+        """Whether other groups need this version's migrations to read its calls or its entities."""
+        if Counter(self._new.migrations) - Counter(self._old.migrations):
+            return True
+        return any(kind.schema > self._old.kinds[kind.name].schema for kind in self._entity_kinds())
+
+    def _stranded_entities(self) -> Iterator[Impact]:
+        """Yield the entities that a group with the running version may be unable to read when they arrive."""
+        for kind in self._entity_kinds():
+            for reason in self._unreadable_forms(kind):
+                text = (
+                    f"A {kind.name} that moves into a group without this version can stop working there, "
+                    f"because {reason}. To prevent that, update all groups at once."
+                )
+                yield Impact(text, "kind", 1, harms=True)
+
+    def _unreadable_forms(self, kind: Kind) -> Iterator[str]:
+        old = self._old.kinds[kind.name]
+        for schema in range(old.schema, kind.schema):
+            if schema not in kind.down:
+                yield f"@plugin.migrate({kind.name!r}, to={schema}, down=True) is missing"
+        for place in unreadable_by_old(old, self._new.kinds[kind.name]):
+            yield f"the running version cannot read all new values of {place}"
 
     def _stalled_transactions(self) -> Iterator[Impact]:
         """Yield the borrowed kinds whose copies groups of the two versions refuse; see `Copy.fits`."""
