@@ -15,6 +15,7 @@ from connserver.parts import part
 from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 from connserver.protocol.model import pack
+from connserver.protocol.private_rooms import is_private_room
 
 MAX_ROOMS: Final = 10_000
 MAX_LIST_BYTES: Final = 700_000
@@ -84,7 +85,9 @@ class RoomList(Part):
         super().__init__(plugin, name)
 
     def show(self, ctx: Context, room: RoomObject, **about: Any) -> None:
-        """Add a room to the list, or replace its data."""
+        """Add a room to the list, or replace its data. The private rooms of `Invitations` are ignored."""
+        if is_private_room(room.named):
+            return
         ctx.call(self._rooms(ctx), self._put, room=room.named, about=about, sent_at=ctx.now)
 
     def hide(self, ctx: Context, room: RoomObject) -> None:

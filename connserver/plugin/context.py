@@ -588,6 +588,13 @@ class Room(ABC):
         """
 
     @abstractmethod
+    def invite(self, user: Target) -> None:
+        """Let a user join or watch this private room of `Invitations` without its code or password.
+
+        Only the room's own methods can call it. It has no effect on other rooms.
+        """
+
+    @abstractmethod
     def leave(self, user: Target) -> None:
         """Remove all sessions of a user from the room. The clients receive `room.left`."""
 

@@ -21,6 +21,7 @@ from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
     RoomClose,
+    RoomInvite,
     RoomJoin,
     RoomSend,
     RoomStart,
@@ -113,6 +114,10 @@ class RunRoom(Room):
             )
         )
         return reply
+
+    def invite(self, user: Target) -> None:
+        self._context.require_own(self._name, "invite")
+        self._context.add(RoomInvite(room=self._name, user=oid_of(user)))
 
     def leave(self, user: Target) -> None:
         self._context.add(RoomJoin(room=self._name, user=oid_of(user), join=False))

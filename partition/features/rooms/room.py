@@ -117,6 +117,8 @@ class Room(Struct):
     """Users who left while the plugin was detached: (id, name, is a bot)."""
     former: list[int] = field(default_factory=list)
     """Users who left after the room started, and may therefore rejoin."""
+    guests: list[int] = field(default_factory=list)
+    """Users whose clients may join this private room, oldest first."""
     expected: list[tuple[int, float]] = field(default_factory=list)
     """Seats reserved for members' parties: (user, expiry time)."""
     viewers: dict[int, Viewer] = field(default_factory=dict)

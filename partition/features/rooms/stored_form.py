@@ -33,6 +33,7 @@ class StoredRoom(StoredRecord):
     has_ended: bool = False
     has_overdue_work: bool = False
     outage: tuple[float, float] | None = None
+    guests: list[int] = field(default_factory=list)
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:

@@ -13,6 +13,7 @@ from connserver.limits import SEARCH_PAGE_BYTES, SEARCH_TIMEOUT_S
 from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import pack
+from connserver.protocol.private_rooms import is_private_room
 from connserver.protocol.records import replace
 from partition.context.checks import require_read_only
 from partition.context.context import RunContext
@@ -126,12 +127,15 @@ class Responder:
     def _method(self, kind: Kind, name: str) -> Method:
         label = f"{kind.plugin}.{kind.cls.__name__}.{name}"
         read_only = f"{label} shows an object in a search, so it must not change or send anything"
+        is_room = kind.name in self._core.dispatcher.plugins.rooms
 
         def show(context: RunContext, oid: int) -> dict[str, Any] | None:
             try:
                 live = context.transaction.get(oid)
             except PluginLoadError:
                 return None  # one unreadable object must not fail everybody's searches
+            if is_room and is_private_room(live.named):
+                return None
             item = finished(getattr(live, name)(context))
             require_read_only(context, read_only)
             return {"item": item}
@@ -140,7 +144,7 @@ class Responder:
         return replace(missing_method(label), plugin=kind.plugin, version=version, function=show)
 
     def _show(self, show: Method, oid: int, question: SearchPartitions) -> bytes:
-        """Return the packed result of `show`, or nothing for an unreadable object. Raises ClientError."""
+        """Return the packed result of `show`, or nothing for an omitted object. Raises ClientError."""
         key = key_of("search", str(oid), show.name, show.plugin, show.version)
         if error := guarded(self._core.host.crash_guard, key, show.name, show.plugin, show.version):
             raise error

@@ -56,6 +56,13 @@ class RoomJoin(Struct, frozen=True, kw_only=True):
     deferred: bool = False
 
 
+class RoomInvite(Struct, frozen=True, kw_only=True):
+    """`ctx.room().invite()`: lets a user into a private room."""
+
+    room: str
+    user: int
+
+
 class RoomStart(Struct, frozen=True, kw_only=True):
     """`ctx.room().start()`: runs `on_start`."""
 
@@ -287,6 +294,7 @@ CallEffect: TypeAlias = (
     RoomSend
     | RoomUpdate
     | RoomJoin
+    | RoomInvite
     | RoomStart
     | RoomClose
     | SetView

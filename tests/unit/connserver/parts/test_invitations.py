@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from connserver import Context, Member, Plugin, Refused, RoomObject, shared
-from connserver.parts import Invitations
+from connserver import Context, Member, Object, Plugin, Ref, Refused, RoomObject, method, shared
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.parts import Invitations, RoomList
 from connserver.parts.invitations import ALPHABET
 from partition.testing import TestWorld
 
@@ -112,3 +113,79 @@ def test_crashes_leave_one_room_and_one_code() -> None:
     for step in world.steps_of(lambda: ann.call("friends.open")):
         assert len(world.all("match")) == len(world.all("friends-code")) == 1, step
     world.check()
+
+
+def game_with_browsers() -> TestWorld:
+    plugin = Plugin("game", "1")
+    Invitations(plugin, "friends", "duel")
+    listed = RoomList(plugin, "duels")
+
+    @plugin.room("duel", members=(1, 4), wait_s=None, search=["rank"])
+    class Duel(RoomObject):
+        rank: int = 0
+
+        def on_join(self, ctx: Context, member: Member, rank: int = 0) -> None:
+            self.rank = rank
+            listed.show(ctx, self)
+
+        def on_watch(self, ctx: Context, member: Member) -> None: ...
+
+        def listing(self, ctx: Context) -> str:
+            return self.named
+
+        @method("duel.invite")
+        def invite(self, ctx: Context, member: Member, friend: Ref) -> None:
+            ctx.room().invite(friend)
+
+    @plugin.method("duel.browse")
+    def browse(ctx: Context, me: Object):
+        return ctx.objects.search(Duel, order_by="rank", show=Duel.listing, limit=1)
+
+    return TestWorld([plugin], partitions=2)
+
+
+def test_room_browsers_omit_private_rooms() -> None:
+    world = game_with_browsers()
+    for name in "abcdefgh":  # they fill more than a page in each group
+        assert world.login(name).call("friends.open")["status"] == 0
+    bob = world.login("bob")
+    public = bob.join("duel", rank=1)
+    assert bob.call("duel.browse")["items"] == [public]
+    assert bob.call("duels.list")["rooms"] == [{"room": public}]
+
+
+@pytest.mark.parametrize("fields", [{}, {"watch": True}])
+def test_the_name_of_a_private_room_admits_nobody(fields: dict[str, bool]) -> None:
+    world = game_with_browsers()
+    opened = world.login("ann").call("friends.open", password="rum")
+    bob = world.login("bob")
+    bob.call("friends.enter", invitation=opened["invitation"], password="gin")
+    assert bob.call("room.join", room=opened["room"], **fields)["code"] == "private"
+    world.advance(5)
+    bob.call("friends.enter", invitation=opened["invitation"], password="rum")
+    world.restart(1)
+    assert bob.call("room.join", room=opened["room"], **fields)["status"] == 0
+    assert bob.call("room.join", room=opened["room"] + "x", **fields)["code"] == "closed"
+    world.check()
+
+
+def test_a_room_can_invite_a_friend_and_its_host_can_come_back() -> None:
+    world = game_with_browsers()
+    ann = world.login("ann")
+    bob = world.login("bob")
+    room = ann.call("friends.open")["room"]
+    ann.call("duel.invite", room=room, friend=bob)
+    assert bob.join(room) == room
+    assert ann.call("room.leave", room=room)["status"] == 0
+    assert ann.join(room) == room
+
+
+def test_a_room_from_an_unfinished_upgrade_keeps_admitting_its_guests() -> None:
+    world = game_with_browsers()
+    world._cluster.set_level(FeatureLevel.UPDATES)
+    opened = world.login("ann").call("friends.open")
+    bob = world.login("bob")
+    room = bob.call("friends.enter", invitation=opened["invitation"])["room"]
+    assert "cs.private" not in room
+    world._cluster.set_level(FeatureLevel.RESTORES)
+    assert bob.join(room) == room
