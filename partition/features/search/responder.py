@@ -134,7 +134,7 @@ class Responder:
                 live = context.transaction.get(oid)
             except PluginLoadError:
                 return None  # one unreadable object must not fail everybody's searches
-            if is_room and is_private_room(live.named):
+            if is_room and live is not None and is_private_room(live.named):
                 return None
             item = finished(getattr(live, name)(context))
             require_read_only(context, read_only)
