@@ -128,7 +128,7 @@ def test_startup_prompts_only_on_a_terminal(
     for module, name in ((up, "run_supervisor"), (dev, "run_supervisor"), (service, "install")):
         monkeypatch.setattr(module, name, start)
     host.edit(history_days=0)
-    assert "deletes 25 rows" in host.run(*words).stderr and start.call_count == 1
+    assert "Not changing storage.history_days" in host.run(*words).stderr and start.call_count == 1
     monkeypatch.setattr(deletions, "is_attended", lambda: True)
     monkeypatch.setattr(click, "confirm", Mock(side_effect=click.Abort))
     assert host.run(*words).exit_code == 1 and start.call_count == 1

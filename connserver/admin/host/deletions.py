@@ -6,21 +6,22 @@ A setting that limits how long something is kept must have an entry in RETENTION
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import inf
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from connserver.admin.host.database import existing_database
 from connserver.admin.operations import ignore
+from connserver.config import Locations
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
+    from connserver.config import BackupConfig, ClusterConfig
     from connserver.storage.connection import BoundedConnection
 
 COUNT_TIMEOUT_MS: Final = 15_000
@@ -33,13 +34,28 @@ class Retention:
 
     `count` returns how many items are older than a value of the setting. `effect` describes what happens to
     them, with `{}` for their number and `noun`. `unlimited` is the value that keeps them forever, if any.
+
+    Backups have no `count`, since some are remote. Several settings decide together how long they are kept,
+    so `shortens` tells from the old and the new `[backup]` whether this one deletes any.
     """
 
     setting: str
-    noun: str
+    noun: str = ""
     effect: str
-    count: Callable[[BoundedConnection, float], int]
+    count: Callable[[BoundedConnection, float], int] | None = None
     unlimited: int | None = None
+    shortens: Callable[[BackupConfig, BackupConfig], bool] | None = None
+
+    def is_lowered(self, old: ClusterConfig, new: ClusterConfig) -> bool:
+        """Whether the change of this setting keeps less data."""
+        values = old.setting(self.setting), new.setting(self.setting)
+        before, after = (inf if value == self.unlimited else value for value in values)
+        if self.shortens is None:
+            return bool(after < before)
+        if before == after or not new.backup.every_hours:  # without the backup job, nothing expires
+            return False
+        has_backups = bool(old.backup.every_hours) or os.path.lexists(Locations(new).backup_dir)
+        return has_backups and self.shortens(old.backup, new.backup)
 
 
 class RetentionChange(NamedTuple):
@@ -49,19 +65,15 @@ class RetentionChange(NamedTuple):
     old: float
     new: float
 
-    @property
-    def is_shorter(self) -> bool:
-        """Whether the data is kept for a shorter time."""
-        old, new = (inf if value == self.retention.unlimited else value for value in (self.old, self.new))
-        return new < old
-
-    def sentence(self, amount: str) -> str:
-        """Describe what the change does to this amount of data."""
+    def __str__(self) -> str:
         old, new = (
             str(each).lower() if isinstance(each, bool) else f"{each:.12g}" for each in (self.old, self.new)
         )
-        change = f"{self.retention.setting} from {old} to {new}"
-        return f"Changing {change} {self.retention.effect.format(amount)}."
+        return f"{self.retention.setting} from {old} to {new}"
+
+    def sentence(self, amount: str = "") -> str:
+        """Describe what the change does to this amount of data."""
+        return f"Changing {self} {self.retention.effect.format(amount)}."
 
 
 def _count_history(connection: BoundedConnection, days: float) -> int:
@@ -103,6 +115,11 @@ def _stored_fields(connection: BoundedConnection, kind: str) -> Iterator[dict[st
             yield read_fields(image)
 
 
+def _is_too_frequent(old: BackupConfig, new: BackupConfig) -> bool:
+    reach_hours = max(new.keep * new.every_hours, 24 * min(new.keep, 7))
+    return new.every_hours < old.every_hours and reach_hours < old.keep * old.every_hours
+
+
 RETENTIONS: Final = (
     Retention(
         setting="storage.history_days",
@@ -136,6 +153,16 @@ RETENTIONS: Final = (
         count=_count_old_sessions,
         unlimited=0,
     ),
+    Retention(
+        setting="backup.keep",
+        effect="deletes the oldest backups, also at `copy_to`",
+        shortens=lambda old, new: new.keep < old.keep,
+    ),
+    Retention(
+        setting="backup.every_hours",
+        effect="deletes the oldest backups sooner, because `keep` counts them; `keep_days` prevents that",
+        shortens=_is_too_frequent,
+    ),
 )
 
 
@@ -158,11 +185,23 @@ def deletions(old: ClusterConfig, new: ClusterConfig, show: Callable[[str], None
     """Describe the data that each setting deletes when it changes from `old` to `new`. `new` must have the
     DSN.
     """
-    changes = [RetentionChange(each, *map(attrgetter(each.setting), (old, new))) for each in RETENTIONS]
-    return _describe([change for change in changes if change.is_shorter], new, show)
+    return _describe(_lowered(old, new), new, show)
+
+
+def _lowered(old: ClusterConfig, new: ClusterConfig) -> list[RetentionChange]:
+    lowered = (each for each in RETENTIONS if each.is_lowered(old, new))
+    return [RetentionChange(each, old.setting(each.setting), new.setting(each.setting)) for each in lowered]
 
 
 def _describe(
+    changes: Sequence[RetentionChange], config: ClusterConfig, show: Callable[[str], None]
+) -> list[str]:
+    countable = [change for change in changes if change.retention.count]
+    others = [change.sentence() for change in changes if not change.retention.count]
+    return [*others, *_describe_counts(countable, config, show)]
+
+
+def _describe_counts(
     changes: Sequence[RetentionChange], config: ClusterConfig, show: Callable[[str], None]
 ) -> list[str]:
     """Count what the changes delete. If the database does not answer, the sentences say so instead."""
@@ -174,7 +213,11 @@ def _describe(
         with counting(config, show) as connection:
             if not own_tables(connection):
                 return []
-            counts = [(change, change.retention.count(connection, change.new)) for change in changes]
+            counts = [
+                (change, change.retention.count(connection, change.new))
+                for change in changes
+                if change.retention.count
+            ]
     except (ClusterError, StorageError) as error:
         unknown = [change.sentence(f"an unknown number of {change.retention.noun}s") for change in changes]
         return [*unknown, f"They could not be counted: {error}"]
@@ -182,20 +225,23 @@ def _describe(
 
 
 def deletions_at_start(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list[str]:
-    """Describe the data that starting or restarting this host with this cluster.toml deletes."""
+    """Describe the data that a confirmed start or restart of this host with this cluster.toml deletes."""
+    return _describe(lowered_at_start(config), config, show)
+
+
+def lowered_at_start(config: ClusterConfig) -> list[RetentionChange]:
+    """Return the retentions that the edits of this cluster.toml lower."""
     from connserver.config.active_settings import stored_settings
-    from connserver.config.shared import shared_text
+    from connserver.config.shared import shared_text, with_shared
     from connserver.supervisor.interface.settings import read_settings
 
     folder = config.local.state_dir / config.cluster.name
-    try:
-        last_run = read_settings(folder)
-    except ClusterError:
-        return []  # the first start on this host
-    text = shared_text(config)
-    stored = [stored_settings(folder / node).start(text) for node in last_run]
-    # A file that is merely older than the active settings is ignored at the start, except by `dev`.
-    is_used = any(each.is_edited or each.in_force.text in ("", text) for each in stored)
-    if not (is_used or config.local.open_login):
-        return []
-    return deletions(next(iter(last_run.values())), config, show)
+    nodes = [stored_settings(folder / node.name) for node in config.host_nodes]
+    stored = max(nodes, key=lambda node: node.in_force.rank)
+    active = with_shared(config, stored.in_force.text) if stored.in_force.text else None
+    if active and not config.local.open_login:
+        # A file that is merely older than the active settings is ignored at the start, except by `dev`.
+        return _lowered(active, with_shared(config, stored.wanted_by(shared_text(config))))
+    with suppress(ClusterError):  # the first start on this host
+        active = next(iter(read_settings(folder).values()))
+    return _lowered(active, config) if active else []

@@ -13,6 +13,7 @@ from connserver.admin.copies import enable_detection
 from connserver.admin.host.blockers import SETTLE_S, StartupBlockers, read_blockers
 from connserver.admin.host.checks.ports import refuse_taken_endpoints
 from connserver.admin.host.checks.prerequisites import refuse_renamed_node, remember_file
+from connserver.admin.host.held_retentions import hold_retentions
 from connserver.admin.host.startup_progress import progress
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
@@ -101,7 +102,7 @@ def run_supervisor(
     ):
         refuse_renamed_node(config, locations.cluster_dir)
         enable_detection(config)
-        config = begin_with(config, locations)
+        config = begin_with(hold_retentions(config), locations)
         locations = Locations(config)
         refuse_taken_endpoints(config)
         remember_file(config, locations.cluster_dir)

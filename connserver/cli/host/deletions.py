@@ -38,8 +38,18 @@ def announce(lines: Sequence[str], question: str, *, yes: bool) -> None:
 
 
 def confirm_start(config: ClusterConfig, *, yes: bool) -> None:
-    """Announce what a start with this cluster.toml deletes."""
+    """Announce what a start with this cluster.toml deletes. If nobody can confirm it, say what is kept."""
     from connserver.admin.host.deletions import deletions_at_start
+    from connserver.admin.host.held_retentions import confirm_retentions, unconfirmed_retentions
 
+    if not (yes or is_attended()):
+        for change in unconfirmed_retentions(config):
+            echo(
+                f"Not changing {change}, which can delete data. To confirm it, run `cs-cluster apply`, or "
+                "start with --yes.",
+                err=True,
+            )
+        return
     deletes = deletions_at_start(config, ChangingText().show)
     announce(deletes, "Start with these settings and delete this data?", yes=yes)
+    confirm_retentions(config)

@@ -9,6 +9,7 @@ import click
 
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.check import examine
+from connserver.admin.host.held_retentions import confirm_retentions
 from connserver.admin.host.upgrade import (
     UpgradePlan,
     follow_running_upgrade,
@@ -71,6 +72,8 @@ def upgrade_command(context: click.Context, yes: bool, dry_run: bool, finish: bo
             result = plan.preview()
         else:
             confirm("Upgrade this host now?", yes=yes or not plan.restart)
+            if plan.restart:
+                confirm_retentions(config)
             result = upgrade_host(cluster, finish, plan=plan, progress=progress)
     is_unfinished = finish and result.level < KNOWN
     if is_unfinished and result.others:  # a cluster that runs only an earlier version sees nothing to refuse
