@@ -137,7 +137,7 @@ def main() -> int:
     )
     telemetry.attribute(LogAttribution(lambda: None))
     ignore_breakpoints()
-    use_provider_settings(ProviderSettings(is_dev=settings.is_dev))
+    use_provider_settings(ProviderSettings(is_dev=settings.is_dev, is_isolated=settings.is_isolated))
     with system.first_oom_victim():
         while True:
             worker.send(_run(worker.runs.get(), worker))

@@ -3,21 +3,29 @@
 Both run the same cluster.toml, but a copy uses neither `[backup] copy_to` nor `[alerts]`. `runs_as` in
 local.toml decides. Without it, a machine is production unless there is evidence of a copy.
 
-Invariant: an upgrade never ends a machine's off-site backups or alerts.
+A copy that has restored production's data is a *rehearsal*. That data has real players' addresses, orders and
+pending jobs, so its workers are also isolated (`connserver.config.rehearsals`).
+
+Invariant: an upgrade never ends a machine's off-site backups, alerts, mail or jobs.
 """
 
 from __future__ import annotations
 
 import os
+import socket
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import stored_settings
+from connserver.config.rehearsals import Purpose, read_purpose, store_purpose
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.config.shared import with_shared
 from connserver.util.files import replace_file
+
+if TYPE_CHECKING:
+    from connserver.admin.backup.attachments import Origin
 
 DETECTION_FILE: Final = "detects-copies"
 """Exists in the state directory unless the machine is exempt; see `_is_exempt`."""
@@ -34,9 +42,11 @@ def is_copy(config: ClusterConfig) -> bool:
 
 def copy_notice(config: ClusterConfig) -> str:
     """Tell the operator that this machine is a copy, or may be one. Returns "" if that changes nothing."""
+    if notice := isolation_notice(config):
+        return notice
     if not _sends(config) or config.local.runs_as == "production":
         return ""
-    reason = "`runs_as` says so" if config.local.runs_as else _evidence(config)
+    reason = _reason(config)
     if is_copy(config):
         return (
             f"This machine runs a copy of {config.cluster.name}, because {reason}. It sends no off-site "
@@ -48,8 +58,75 @@ def copy_notice(config: ClusterConfig) -> str:
     )
 
 
+def isolation_notice(config: ClusterConfig) -> str:
+    """Tell the operator that this machine's workers are isolated, or return ""."""
+    effects = "sends no mail, calls no store and runs no durable jobs"
+    if config.local.external_calls is False:
+        return f"This machine {effects}, because local.toml has external_calls = false"
+    if config.local.external_calls or _settled_purpose(config) is not Purpose.REHEARSAL:
+        return ""
+    return (
+        f"This machine runs a REHEARSAL of {config.cluster.name}, because {_reason(config)}. It {effects}, "
+        "and sends no off-site backups, alerts or heartbeats. If it is production, write "
+        'runs_as = "production" into local.toml, and run `cs-cluster apply`'
+    )
+
+
+def record_restore(config: ClusterConfig, origin: Origin | None) -> None:
+    """Decide what restored game data is for, before anything can run it. `origin` may be unknown."""
+    if origin and origin.is_other_server:
+        replace_file(_folder(config) / RESTORED_FILE, "")
+    if purpose := _purpose_of(config, origin):
+        store_purpose(config, purpose)
+
+
+def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
+    if origin and origin.is_copy and not origin.is_isolated:
+        return Purpose.NONE  # the own data of a staging server or a developer
+    if is_copy(config) or config.local.open_login:
+        return Purpose.REHEARSAL
+    if config.local.runs_as or config.local.is_service or read_purpose(config) is Purpose.PRODUCTION:
+        return Purpose.PRODUCTION
+    if origin is None:
+        return Purpose.NONE
+    if origin.is_isolated:
+        return Purpose.REHEARSAL
+    if origin.machine != socket.gethostname():
+        # If production is no service either, as in a container, a recovery looks just like a rehearsal.
+        return Purpose.REHEARSAL if origin.is_service else Purpose.UNDECIDED
+    return Purpose.REHEARSAL if _runs_beside(config, origin) else Purpose.NONE
+
+
+def _runs_beside(config: ClusterConfig, origin: Origin) -> bool:
+    """Whether the original is running in another state directory of this machine."""
+    from connserver.storage.lock import LOCK_FILE, is_locked
+
+    if not origin.directory or os.path.realpath(origin.directory) == os.path.realpath(_folder(config)):
+        return False
+    return is_locked(Path(origin.directory, LOCK_FILE))
+
+
+def is_undecided(config: ClusterConfig) -> bool:
+    """Whether only the operator knows if the restored game data is for a rehearsal."""
+    return read_purpose(config) is Purpose.UNDECIDED and not _settled_purpose(config)
+
+
+def _settled_purpose(config: ClusterConfig) -> Purpose:
+    """The purpose after a start with these settings."""
+    purpose = read_purpose(config)
+    if purpose not in (Purpose.REHEARSAL, Purpose.UNDECIDED):
+        return purpose
+    if is_copy(config):
+        return Purpose.REHEARSAL
+    if config.local.runs_as or config.local.is_service:
+        return Purpose.PRODUCTION
+    return Purpose.REHEARSAL if config.local.open_login else Purpose.NONE
+
+
 def enable_detection(config: ClusterConfig) -> None:
-    """End an exemption that the machine does not need. Call this before a start stores its settings."""
+    """End a rehearsal or an exemption that is over. Call this before a start stores its settings."""
+    if (purpose := _settled_purpose(config)) is not read_purpose(config):
+        store_purpose(config, purpose)
     if not config.local.open_login and not (_evidence(config) and _is_exempt(config)):
         with suppress(OSError):  # a full disk must not prevent the start
             replace_file(_folder(config) / DETECTION_FILE, "")
@@ -57,7 +134,13 @@ def enable_detection(config: ClusterConfig) -> None:
 
 def is_service(config: ClusterConfig) -> bool:
     """Whether this machine has a system service for the game. Its account may be unable to read the unit."""
-    return os.path.lexists(SYSTEM_UNITS / f"{UNIT_PREFIX}{config.cluster.name}.service")
+    return config.local.is_service or os.path.lexists(
+        SYSTEM_UNITS / f"{UNIT_PREFIX}{config.cluster.name}.service"
+    )
+
+
+def _reason(config: ClusterConfig) -> str:
+    return "`runs_as` says so" if config.local.runs_as else _evidence(config)
 
 
 def _evidence(config: ClusterConfig) -> str:
@@ -65,6 +148,8 @@ def _evidence(config: ClusterConfig) -> str:
     shared = dict(config.local.replaced).get("https.domain")
     if shared and shared != config.https.domain:
         return f"local.toml or CS_DOMAIN overrides the domain {shared}"
+    if read_purpose(config) is Purpose.REHEARSAL and not config.local.is_service:
+        return "it has restored the data of a game that runs elsewhere, and is not a system service"
     is_restored = os.path.lexists(_folder(config) / RESTORED_FILE)
     if is_restored and not config.https.domain and not is_service(config):
         return "it has restored another server's data, and is not a system service itself"
@@ -74,7 +159,7 @@ def _evidence(config: ClusterConfig) -> str:
 def _is_exempt(config: ClusterConfig) -> bool:
     """Whether this machine sent backups or alerts under a release up to 0.6.0, which knew no copies."""
     folder = _folder(config)
-    if os.path.lexists(folder / DETECTION_FILE):
+    if os.path.lexists(folder / DETECTION_FILE) or read_purpose(config) is Purpose.REHEARSAL:
         return False
     stored = (stored_settings(folder / node.name) for node in config.host_nodes)
     return any(_sends(with_shared(config, text)) for each in stored if (text := each.text or each.file))

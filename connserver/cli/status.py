@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from connserver.admin.client import Admin, is_starting_or_running
+from connserver.admin.copies import isolation_notice
 from connserver.admin.following import REPLY_TIMEOUT_S
 from connserver.admin.status import format_view
 from connserver.cli.find import admin
@@ -78,6 +79,8 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
       cs-cluster status --json
     """
     with admin(context) as cluster:
+        if not as_json and (notice := isolation_notice(cluster.config)):
+            echo(f"{notice}.", err=True)
         if as_json:
             print_json(cluster.call(GetStatusSummary()), pretty=not watch)
             if watch:

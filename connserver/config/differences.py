@@ -45,7 +45,7 @@ def differences(old: ClusterConfig, new: ClusterConfig) -> list[Difference]:
         result.append(
             Difference("secrets.cluster_secret_file", _to_json(secrets[0]), _to_json(secrets[1]), change)
         )
-    for key in ("blocked_plugin", "runs_as"):
+    for key in ("blocked_plugin", "runs_as", "external_calls"):
         before, after = getattr(old.local, key), getattr(new.local, key)
         if before != after:
             result.append(Difference(key, before, after, Change.ROLLING))

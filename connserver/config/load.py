@@ -284,6 +284,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
         local=LocalConfig(
             node=settings.node,
             runs_as=settings.runs_as,
+            external_calls=settings.external_calls,
             blocked_plugin=settings.blocked_plugin,
             state_dir=state_dir,
             secrets=secrets,

@@ -62,6 +62,7 @@ class LocalFile:
     metrics_listen: Annotated[str, OPTIONAL_ENDPOINT] | None = None
     domain: Annotated[str, DOMAIN] | None = None
     runs_as: Literal["production", "copy"] | None = None
+    external_calls: bool | None = None
     blocked_plugin: Annotated[str, DIGEST] | None = None
 
 

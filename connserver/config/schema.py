@@ -392,6 +392,8 @@ class LocalConfig:
     """A prefix of the digest of a plugin version that this host's workers must not import."""
     runs_as: Literal["production", "copy"] | None = rolling(None)
     """None lets `connserver.admin.copies` decide."""
+    external_calls: bool | None = rolling(None)
+    """None: they are off only in a rehearsal."""
     is_service: bool = rolling(False)
     """Whether a system service runs the cluster, or `deploy` is about to install one."""
     opt_outs: tuple[str, ...] | None = rolling(None)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import ClassVar, TypeVar, cast
+from typing import ClassVar, Final, TypeVar, cast
 
 from connserver.errors import ConnServerError, Refused
 
 P = TypeVar("P", bound="Provider")
+
+ISOLATED: Final = "external calls are off on this copy of the game; see external_calls in local.toml"
 
 
 class Provider:
@@ -47,11 +49,15 @@ class ProviderError(ConnServerError):
 
 @dataclass(frozen=True, slots=True)
 class ProviderSettings:
-    """`is_dev`: plugins run under `cs-cluster dev`. `fakes`: those that a `TestWorld` was given."""
+    """`is_dev`: plugins run under `cs-cluster dev`. `fakes`: those that a `TestWorld` was given.
+
+    `is_isolated`: the game must not affect the outside, as in the rehearsal of a restore.
+    """
 
     is_dev: bool = False
     fakes: Sequence[Provider] = ()
     cluster: str = ""
+    is_isolated: bool = False
 
 
 _settings = ProviderSettings()
@@ -69,6 +75,17 @@ def is_dev() -> bool:
     return _settings.is_dev
 
 
+def is_isolated() -> bool:
+    """Whether mailers, stores and durable jobs are off."""
+    return _settings.is_isolated
+
+
+def refuse_if_isolated() -> None:
+    """Refuse as in an outage, so that clients keep their receipts."""
+    if _settings.is_isolated:
+        raise Refused("provider_unavailable", ISOLATED, retry_after_ms=60_000)
+
+
 def cluster_name() -> str:
     """Return the name of the cluster in which the calling handler runs."""
     return _settings.cluster
@@ -76,5 +93,7 @@ def cluster_name() -> str:
 
 def resolve(provider: P) -> P:
     """Return the provider or its fake. A part calls this at each use."""
+    if provider.role == "store":  # mail is sent by durable jobs, which are held
+        refuse_if_isolated()
     key = provider.role, provider.name
     return cast(P, next((fake for fake in _settings.fakes if (fake.role, fake.name) == key), provider))

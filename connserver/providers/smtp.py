@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from connserver import Refused, secret
 from connserver.parts.accounts.mail import Mail, Mailer
-from connserver.plugin.providers import ProviderError, ProviderUnavailable
+from connserver.plugin.providers import ProviderError, ProviderUnavailable, refuse_if_isolated
 from connserver.providers.smtp_messages import compose, parse_sender
 from connserver.providers.smtp_replies import blames_setup, describe_status
 from connserver.util.text_file import decode_text, unquoted
@@ -72,6 +72,7 @@ class Smtp(Mailer):
 
     def send(self, mail: Mail) -> None:
         """Send a mail on a new connection."""
+        refuse_if_isolated()
         stored = secret(self.secrets[0]) if self._user else ""
         password = " ".join(unquoted(stored).split())  # Google shows app passwords with no-break spaces
         if not (self._user + password).isascii():

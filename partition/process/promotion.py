@@ -23,6 +23,7 @@ from connserver import telemetry
 from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.messages import Role
 from connserver.config import ClusterConfig
+from connserver.config.rehearsals import is_isolated
 from connserver.errors import ClientError
 from connserver.limits import JOB_PROCESS_MEMORY_BYTES
 from connserver.plugin import Result
@@ -232,6 +233,7 @@ def _process_pool(services: WorkerServices) -> ProcessPool:
         log_format=config.log.format,
         log_level=config.log.level,
         is_dev=config.local.open_login,
+        is_isolated=is_isolated(config),
         memory_bytes=services.memory.limit if services.memory else JOB_PROCESS_MEMORY_BYTES,
     )
     return ProcessPool(services.loop, settings, services.incidents.report)
@@ -349,7 +351,11 @@ def _group(
     )
     config = services.config
     use_secrets(group.secrets.source())
-    use_provider_settings(ProviderSettings(is_dev=config.local.open_login, cluster=config.cluster.name))
+    use_provider_settings(
+        ProviderSettings(
+            is_dev=config.local.open_login, cluster=config.cluster.name, is_isolated=is_isolated(config)
+        )
+    )
     # Under a debugger, the thread's time limit would interrupt a function that is paused at a breakpoint.
     group.worlds.zones.terrains.generation.uses_thread = not config.local.debug
     return group

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -91,3 +92,19 @@ def test_an_operator_retries_and_abandons_failed_jobs(running: Cluster) -> None:
         assert running.ask("call", "retry", "--all") == {"retried": 1, "parked": 0}
         assert answers(ann, 3) == ["ANN 0", "ANN 2", "plugin_error"]
         wait_for("the end of the alert", lambda: not has_alert(), 30)
+
+
+def test_a_rehearsal_runs_no_job_until_it_becomes_production(running: Cluster, tmp_path: Path) -> None:
+    game = plugin_folder(tmp_path / "game", "game", GAME)
+    backup = str(tmp_path / "game.backup")
+    with web_service() as service, new_cluster(nodes=1, groups=1, plugins=[game], more=PATIENT) as copy:
+        running.ask("backup", backup)
+        copy.up("--from", backup)
+        with login(copy.gateways[0], "tester") as player:
+            player.good("game.ask", url=service.url, count=1)
+        assert "external calls are off" in str(copy.ask("call", "list"))
+        assert "REHEARSAL" in copy.cli("status").stderr
+        assert not service.requests
+        copy.file.with_name("local.toml").write_text('runs_as = "production"\n')
+        copy.ask("apply", "--yes")
+        wait_for("the job", lambda: service.requests, 60)

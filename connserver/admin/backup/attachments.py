@@ -28,6 +28,7 @@ from connserver.admin.copies import is_copy, is_service
 from connserver.admin.operations import Progress
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig
+from connserver.config.rehearsals import is_isolated
 from connserver.errors import ClusterError, ConnServerError
 from connserver.system import postgres
 from connserver.util.quantities import megabytes
@@ -53,6 +54,9 @@ class Origin(AdminRecord):
     time: str
     is_copy: bool
     is_service: bool
+    is_isolated: bool = False
+    directory: str = ""
+    """The cluster's state directory."""
 
     @classmethod
     def here(cls, config: ClusterConfig) -> Origin:
@@ -64,6 +68,8 @@ class Origin(AdminRecord):
             time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
             is_copy=is_copy(config) or _was_run_by_dev(config),
             is_service=is_service(config),
+            is_isolated=is_isolated(config),
+            directory=str(config.local.state_dir / config.cluster.name),
         )
 
     @property

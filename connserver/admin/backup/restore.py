@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from connserver import system
 from connserver.admin.backup.origin import read_origin
 from connserver.admin.client import Admin
-from connserver.admin.copies import RESTORED_FILE
+from connserver.admin.copies import record_restore
 from connserver.admin.host.checks.stored_state import database_problem
 from connserver.admin.host.database import database_of_stopped
 from connserver.admin.host.tasks import HostTask
@@ -77,7 +77,7 @@ def restore_backup(
     backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
     with database_of_stopped(config, locations) as dsn, _restore_task(locations, file, steps=1):
         load_as_it_is(dsn, backup)
-        _remember_origin(locations, file)
+        _remember_origin(config, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
         return RestoredBackup(config.cluster.name, str(file), database_problem(config, dsn).fault)
@@ -174,7 +174,7 @@ def load_new_world(
             raise
         finally:
             show("")
-        _remember_origin(locations, file)
+        _remember_origin(config, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
@@ -185,10 +185,11 @@ def load_new_world(
     return True
 
 
-def _remember_origin(locations: Locations, file: Path) -> None:
+def _remember_origin(config: ClusterConfig, file: Path) -> None:
+    origin = None
     with suppress(ClusterError):  # the game data can be restored despite damaged attachments
-        if (origin := read_origin(file)) and origin.is_other_server:
-            replace_file(locations.cluster_dir / RESTORED_FILE, "")
+        origin = read_origin(file)
+    record_restore(config, origin)
 
 
 def _restore_task(locations: Locations, file: Path, steps: int = 2) -> HostTask:

@@ -12,7 +12,6 @@ import click
 
 from connserver import system
 from connserver.admin.backup.restore import load_new_world, pending_restore
-from connserver.admin.copies import copy_notice
 from connserver.admin.host.checks.prerequisites import file_faults, full_disks, other_game
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
@@ -21,6 +20,7 @@ from connserver.admin.host.service import unit_name
 from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
+from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, echo, json_option, print_json
@@ -108,8 +108,8 @@ def up_command(
             return 0
         if is_loaded and not as_json:
             echo(f"{backup.absolute()} is loaded; the cluster starts.")
-    if report_fd is None and (notice := copy_notice(config)):  # a restore can have made it a copy
-        echo(f"{notice}.", err=True)
+    if report_fd is None:  # a restore can have made it a copy
+        announce_copy(config, yes=yes, needs_answer=backup is not None and not Path(backup).is_file())
     companion = pending_restore(config)
     if detach:
         return _start_in_background(config, as_json=as_json)

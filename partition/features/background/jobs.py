@@ -22,6 +22,7 @@ from typing import ClassVar, Final
 from connserver.cluster.admin_api.objects import JobRow, ParkedCall
 from connserver.errors import ClientError, Refused
 from connserver.limits import JOB_BACKOFF_S, JOB_INTERRUPTIONS
+from connserver.plugin.providers import ISOLATED, is_isolated
 from connserver.plugin.results import Result
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import Record, replace
@@ -170,6 +171,8 @@ class Jobs:
             ),
         )
         self._store(self._objects.allocate(effect.partition), job)
+        if is_isolated():
+            self._notify_parked(job, Refusal("plugin_error", ISOLATED, code="parked"))
         self._start_ready()
 
     # --- scheduling ---
@@ -186,6 +189,9 @@ class Jobs:
         self._by_owner[job.owner].add(oid)
         if job.parked is not None:
             self._list_as_parked(oid, job, job.parked)
+        elif is_isolated():
+            # This is not stored, so the job runs by itself if the copy becomes production.
+            self._list_as_parked(oid, job, Refusal("refused", ISOLATED))
         elif (function := self._function(job)) is None:
             reason = f"no attached plugin has the durable background function {job.function}"
             self._list_as_parked(oid, job, Refusal("unknown_method", reason))
@@ -299,9 +305,11 @@ class Jobs:
     def _park(self, oid: int, job: Job, error: ClientError) -> None:
         error.reason, error.code = scrub(error.reason), error.code and scrub(error.code)
         self._store(oid, replace(job, parked=Refusal.of(error)))
+        reason = f"{job.function} has failed and waits for an operator; do not repeat the request"
+        self._notify_parked(job, Refusal("plugin_error", reason, code="parked", incident=error.incident))
+
+    def _notify_parked(self, job: Job, notice: Refusal) -> None:
         if job.continuation:
-            reason = f"{job.function} has failed and waits for an operator; do not repeat the request"
-            notice = Refusal("plugin_error", reason, code="parked", incident=error.incident)
             self._core.router.send(job.continuation, Return(job.continuation, None, notice, is_parked=True))
 
     def erase(self, user: int) -> None:

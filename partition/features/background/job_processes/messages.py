@@ -24,6 +24,7 @@ class Settings(Struct, frozen=True, tag=True):
     log_level: str
     is_dev: bool
     memory_bytes: int
+    is_isolated: bool = False
 
 
 class Run(Struct, frozen=True, tag=True):

@@ -3,20 +3,29 @@
 from __future__ import annotations
 
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec import structs
 
 from connserver.admin import copies
 from connserver.admin.backup import attachments, restore
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.copies import copy_notice, enable_detection, is_copy
 from connserver.admin.notifier.process import NotifierJob
+from connserver.cli.host import copies as cli
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.config.developer import Developer, for_developer
 from connserver.config.differences import differences
+from connserver.config.rehearsals import is_isolated
 from connserver.config.secret_files import secret_files
+from connserver.errors import ClusterError, Refused
+from connserver.parts.purchases.stores import Store
+from connserver.plugin import providers
+from connserver.providers.smtp import Smtp
+from connserver.storage.lock import StateLock
 from connserver.supervisor.node_settings import begin_with, write_settings
 
 DOMAIN = 'https = {domain = "game.test"}\n'
@@ -98,11 +107,9 @@ def test_a_servers_restored_data_is_a_copy_until_a_service_runs_it(tmp_path, mon
         server.setattr(attachments.socket, "gethostname", lambda: "the-server")
         server.setattr(attachments, "is_service", lambda config: was_service)
         file = back_up(config)
-    restore._remember_origin(Locations(config), file)
+    restore._remember_origin(start(config), file)
     assert is_copy(start(config)) == was_service
-    monkeypatch.setattr(copies, "SYSTEM_UNITS", tmp_path)
-    (tmp_path / "connserver-game.service").touch(0)
-    assert not is_copy(config)
+    assert not is_copy(as_service(config))
 
 
 def test_a_backup_says_whose_data_it_has(tmp_path, monkeypatch):
@@ -132,3 +139,78 @@ def test_the_secrets_include_rclones_keys_in_the_games_directory(tmp_path):
     (game / "rclone.secret").write_text("".join(f"[remote]\r\nkey_file = {name}\r\n" for name in names))
     config = load(game, ALERTS + 'backup = {rclone_config_file = "rclone.secret"}')
     assert secret_files(config) == [game / "rclone.secret", game / "sftp key", game / "heartbeat.secret"]
+
+
+def restored(config: ClusterConfig, **changes: object) -> ClusterConfig:
+    """Restore a backup of a production service on another machine, but for these changes."""
+    assert Locations(config).cluster_dir.is_dir()
+    server = {"machine": "the-server", "is_service": True, "is_copy": False}
+    copies.record_restore(config, structs.replace(attachments.Origin.here(config), **server | changes))
+    return config
+
+
+def as_service(config: ClusterConfig) -> ClusterConfig:
+    return replace(config, local=replace(config.local, is_service=True))
+
+
+@pytest.mark.parametrize(
+    ("shared", "local", "is_service", "expected"),
+    [
+        ("", "", False, (True, True)),
+        (DOMAIN + ALERTS, "", False, (True, True)),
+        (DOMAIN, "external_calls = true", False, (True, False)),
+        (DOMAIN, 'runs_as = "production"', False, (False, False)),
+        (DOMAIN, "", True, (False, False)),
+        (DOMAIN, 'domain = "staging.test"', True, (True, True)),
+    ],
+)
+def test_a_rehearsal_is_isolated_and_a_recovery_is_not(tmp_path, shared, local, is_service, expected):
+    config = load(tmp_path, shared, local)
+    config = start(restored(as_service(config) if is_service else config))
+    assert (is_copy(config), is_isolated(config)) == expected
+    assert ("REHEARSAL" in copy_notice(config)) == is_isolated(config)
+
+
+def test_a_deployed_game_without_a_domain_is_no_rehearsal_before_its_unit_exists(tmp_path):
+    assert not is_isolated(restored(as_service(load(tmp_path, ""))))
+
+
+def test_a_rehearsal_becomes_production_for_good(tmp_path):
+    config = start(restored(load(tmp_path, DOMAIN)))
+    assert not is_isolated(load(tmp_path, DOMAIN, CS_RUNS_AS="production"))
+    assert not is_isolated(start(as_service(config)))
+    assert not is_isolated(start(restored(config)))
+
+
+def test_a_staging_server_keeps_its_providers_with_its_own_data(tmp_path):
+    config = start(load(tmp_path, DOMAIN, 'runs_as = "copy"'))
+    assert not is_isolated(start(restored(config, is_copy=True)))
+    assert is_isolated(restored(config, is_copy=True, is_isolated=True))
+
+
+def test_a_restore_beside_the_running_original_is_a_rehearsal(tmp_path):
+    config = load(tmp_path, "")
+    original = {"machine": attachments.socket.gethostname(), "directory": str(tmp_path / "original")}
+    assert not is_isolated(restored(config, **original))
+    with StateLock(tmp_path / "original"):
+        assert is_isolated(restored(config, **original))
+
+
+@pytest.mark.parametrize("answer", ["rehearsal", "production", None])
+def test_the_operator_decides_about_the_data_of_a_container(tmp_path, monkeypatch, answer):
+    config = restored(load(tmp_path, DOMAIN), is_service=False)
+    with pytest.raises(ClusterError, match="CS_RUNS_AS"):
+        cli.announce_copy(config, yes=True, needs_answer=True)
+    monkeypatch.setattr(cli, "is_attended", lambda: answer is not None)
+    monkeypatch.setattr(cli.click, "prompt", Mock(return_value=answer))
+    cli.announce_copy(config, yes=False)
+    assert is_copy(start(config)) == is_isolated(config) == (answer == "rehearsal")
+
+
+def test_isolation_refuses_stores_and_mail(monkeypatch):
+    monkeypatch.setattr(providers, "_settings", providers.ProviderSettings(is_isolated=True))
+    monkeypatch.setattr(Smtp, "_submit", Mock())
+    with pytest.raises(Refused, match="external_calls"):
+        providers.resolve(Mock(role=Store.role))
+    with pytest.raises(Refused, match="external_calls"):
+        Smtp("mail.test", sender="game@example.com").send(Mock())

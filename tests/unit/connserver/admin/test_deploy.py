@@ -170,7 +170,7 @@ def test_links_among_the_web_files_neither_loop_nor_vanish_silently(plan, tmp_pa
 
 def test_only_new_libraries_need_a_new_environment(plan):
     first = plan()
-    assert "Take NO backups" in [*describe_plan(first)][-1]
+    assert "on the server only" in [*describe_plan(first)][-1]
     built = f"/opt/connserver-vale/environments/{first.environment}/.complete"
     assert not plan({"plugin/main.py": "# edited"}, environments=built).connserver
     assert plan({"requirements.txt": "chess"}, environments=built).connserver

@@ -11,6 +11,7 @@ from connserver.admin.calls import GroupCall, abandon_job, list_parked_calls, re
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.limits import JOB_INTERRUPTIONS, JOB_WAIT_S
+from connserver.plugin.providers import ProviderSettings
 from partition.features.background.jobs import Job
 from partition.objects.schema.masking import MASK, Masking
 from partition.testing import TestWorld
@@ -324,3 +325,18 @@ def test_an_entity_is_advised_to_make_its_job_durable() -> None:
 def test_invalid_options_are_rejected(options: Any) -> None:
     with pytest.raises(PluginLoadError, match=rf"test_jobs\.py.*`{next(iter(options))}`"):
         Plugin("game", "1.0").background(**{"durable": True, **options})
+
+
+def test_a_rehearsal_holds_restored_and_new_jobs_until_it_becomes_production() -> None:
+    world, ann = start(service := Service(BUSY), retries=1, backoff_s=5)
+    ann.call("game.order")
+    with patch("connserver.plugin.providers._settings", ProviderSettings(is_isolated=True)):
+        world.restart(10)
+        assert world.login("bob").call("game.ask")["code"] == "parked"
+        world.advance(10)
+        assert len(parked(world)) == 2
+        assert len(service.ids) == 1
+    world.restart(1)
+    world.advance(1)
+    assert state(world, ann) == (1, ["ok"])
+    assert len(service.ids) == 3
