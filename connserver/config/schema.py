@@ -341,9 +341,18 @@ class BackupConfig:
     every_hours: Annotated[int, Range(0, 168)] = rolling(0)
     at: Annotated[str, TIME_OF_DAY] = rolling("04:00")
     keep: Annotated[int, Range(1, 10_000)] = rolling(7)
+    continuous: bool = rolling(True)
+    keep_days: Annotated[int, Range(0, 366)] = rolling(0)
+    keep_steps_hours: Annotated[int, Range(0, 168)] = rolling(48)
     directory: Path | None = rolling(None)
     copy_to: Annotated[str, RCLONE_PATH] = rolling("")
+    copy_mode: Literal["auto", "continuous", "scheduled"] = rolling("auto")
     rclone_config_file: Path | None = rolling(None)
+
+    @property
+    def retained_days(self) -> int:
+        """How far back a restore can go. A game that has lowered `keep` has chosen less than a week."""
+        return self.keep_days or min(self.keep, 7)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

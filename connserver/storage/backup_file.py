@@ -6,6 +6,9 @@ ignored, so an untrusted file cannot execute anything in the database.
 Earlier releases dumped the whole database, so a file can also contain other applications' tables with the
 same names. Only the PostgreSQL schema (here: `namespace`) that has ConnServer's version table is read.
 
+In the backup of a moment between two full backups, an increment follows the dump. It is applied while the
+tables are read, so no caller needs to know of it.
+
 pg_restore gets the file as its standard input, because on Windows it cannot open every path.
 """
 
@@ -15,22 +18,31 @@ import logging
 import re
 import subprocess
 import tempfile
+from array import array
+from binascii import hexlify
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 import psycopg
 from msgspec import Struct
+from msgspec.structs import replace
 from psycopg import sql
 
 from connserver.errors import StorageError
 from connserver.storage.connection import BoundedConnection
+from connserver.storage.increment_file import read_increment
 from connserver.storage.schema import FORMAT, VERSION, VERSION_TABLE, apply_migrations, create_version_table
 from connserver.system import postgres
 
 SIGNATURE: Final = b"PGDMP"
 """The first bytes of the custom format."""
+SECTION_PREFIX: Final = b"\nConnServer backup: "
+"""Begins the marker of everything that can follow the dump."""
+CHANGES_MARKER: Final = SECTION_PREFIX + b"later changes\n"
 TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
 HISTORY_TABLES: Final = ("history", "history_groups")
 """Their rows are only in a backup that was asked to include them."""
@@ -64,6 +76,7 @@ class BackupFile(Struct, frozen=True):
     """A backup that this release can read.
 
     `name` and `groups` describe the cluster. `schema` is the schema version, and `layout` the image format.
+    `changes_at` is the offset of the increment, or 0.
     """
 
     path: Path
@@ -73,6 +86,7 @@ class BackupFile(Struct, frozen=True):
     groups: int
     schema: str
     layout: int
+    changes_at: int = 0
 
     @classmethod
     def open(cls, path: Path, programs: Path, cluster: str = "") -> BackupFile:
@@ -97,14 +111,40 @@ class BackupFile(Struct, frozen=True):
                 f"{path} was written by a newer ConnServer (schema {backup.schema}, format {backup.layout}); "
                 f"this one reads up to schema {VERSION}, format {FORMAT}: install the newer one"
             )
-        return backup
+        return replace(backup, changes_at=_find_changes(path))
 
     def tables(self, names: Iterable[str] = (*TABLES, *HISTORY_TABLES)) -> Iterator[Table]:
         """Yield those of the tables that the file has. Raises StorageError on reaching a damaged part."""
         for name in names:
             # Before that schema, a table named `history` was another application's.
             if name not in HISTORY_TABLES or self.schema >= FIRST_HISTORY_SCHEMA:
-                yield from _tables(self.path, self.programs, name, self.namespace)
+                tables = _tables(self.path, self.programs, name, self.namespace)
+                yield from map(self._with_changes, tables) if self.changes_at else tables
+
+    def _with_changes(self, table: Table) -> Table:
+        if table.name == "objects":
+            return replace(table, rows=self._changed_objects(table))
+        header, _ = read_increment(self.path, self.changes_at)
+        if later := header.tables.get(table.name):
+            return replace(table, columns=later.columns, rows=iter(later.rows))
+        return replace(table, rows=iter(()))  # `newer` and the history belong to the time of the dump
+
+    def _changed_objects(self, table: Table) -> Iterator[bytes]:
+        """Yield the increment's objects, and then the dump's others. Takes 8 bytes per changed object."""
+        changed = array("q")
+        _, rows = read_increment(self.path, self.changes_at)
+        try:
+            for oid, kind, schema, data in rows:
+                changed.append(oid)
+                if data is not None:
+                    yield b"%d\t%b\t%d\t\\\\x%b\n" % (oid, _encode_value(kind), schema, hexlify(data))
+            for row in table.rows:
+                oid = int(row[: row.index(b"\t")])
+                index = bisect_left(changed, oid)
+                if index == len(changed) or changed[index] != oid:
+                    yield row
+        except (ValueError, OverflowError):
+            raise self.unreadable(table) from None
 
     def unreadable(self, table: Table) -> StorageError:
         """Return the error for a malformed row."""
@@ -131,6 +171,23 @@ class BackupFile(Struct, frozen=True):
                 raise self.unreadable(table) from None
         apply_migrations(connection, after=self.schema)
         create_version_table(connection)
+
+
+def dump_size(path: Path) -> int:
+    """Return the size of the dump with which a backup begins."""
+    with path.open("rb") as file:
+        window = b""
+        while chunk := file.read(BATCH_BYTES):
+            window = window[-len(SECTION_PREFIX) :] + chunk
+            if (index := window.find(SECTION_PREFIX)) >= 0:
+                return file.tell() - len(window) + index
+        return file.tell()
+
+
+def _find_changes(path: Path) -> int:
+    with path.open("rb") as file:
+        file.seek(dump_size(path))
+        return file.tell() if file.read(len(CHANGES_MARKER)) == CHANGES_MARKER else 0
 
 
 def has_signature(path: Path) -> bool:
@@ -243,6 +300,13 @@ def _rows(text: Iterable[bytes], damage: Callable[[], StorageError]) -> Iterator
 
 
 _ESCAPED: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
+
+
+@lru_cache
+def _encode_value(text: str) -> bytes:
+    """Encode a string in COPY text format."""
+    escapes = {ord(character): f"\\{letter}" for letter, character in _ESCAPED.items()}
+    return text.replace("\\", "\\\\").translate(escapes).encode()
 
 
 def _decode_value(value: bytes) -> str | None:

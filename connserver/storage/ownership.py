@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from connserver.errors import StorageError
 from connserver.protocol.ids import to_bigint
+from connserver.storage.change_log import drop_change_log
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import later_segments, own_tables
@@ -196,6 +197,7 @@ def is_owned_by(connection: BoundedConnection, cluster_id: str) -> bool:
 def drop_tables(connection: BoundedConnection) -> None:
     """Remove all tables of the archive with its SQL views, and no others."""
     ViewSchemas.of(connection).drop(connection)
+    drop_change_log(connection)
     tables = own_tables(connection)
     connection.execute(f"DROP TABLE {', '.join([*tables.values(), *later_segments(connection, tables)])}")
 
@@ -231,6 +233,7 @@ def living(owner: str, addresses: Iterable[str]) -> str:
 
 
 def _clear_group(connection: BoundedConnection, group: int) -> None:
+    drop_change_log(connection)
     row = connection.execute(
         "UPDATE partition_groups SET era = 1, view = 0, archived_op = 0, round = 0, updated_at = now() "
         "WHERE group_id = %s RETURNING first_partition, last_partition",

@@ -17,6 +17,7 @@ from typing import Final
 import psycopg
 
 from connserver.errors import StorageError
+from connserver.storage.change_log import drop_change_log
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.schema import VERSION_TABLE, ensure_schema
 from connserver.storage.tables import own_tables
@@ -115,6 +116,7 @@ def _copy(
     )
     rows = 0
     with target.transaction():
+        drop_change_log(target)
         target.execute(f"TRUNCATE {', '.join(targets[name] for name in tables)}")
         for name, table in tables.items():
             with (

@@ -93,6 +93,7 @@ class DiskWatch:
         return usage
 
     def _check_database(self, now: float, *, may_trim: bool) -> None:
+        from connserver.storage.change_log import limit_change_log
         from connserver.storage.connection import connect, storage_errors
         from connserver.storage.history_segments import BOUNDS, find_reader, read_segments
 
@@ -107,6 +108,9 @@ class DiskWatch:
             ((size,),) = connection.execute("SELECT pg_database_size(current_database())")
             history = sum(each.size for each in segments)
             reader = find_reader(connection) if history > budget else ""
+            if may_trim and self._is_own(connection):
+                backup = self._config.backup
+                limit_change_log(connection, is_wanted=bool(backup.every_hours and backup.continuous))
         reach = min(days, max(0.0, *(each.age_days or 0 for each in segments)))
         if is_trimmed:
             log.warning("history.trimmed", bytes=history, days=round(reach, 2))
@@ -177,6 +181,8 @@ class DiskWatch:
             with suppress(OSError):  # it does not exist yet, or its own process reports the problem
                 _, sizes = disks.setdefault(folder.stat().st_dev, (folder, Counter()))
                 sizes[use] += sum(file_sizes(folder, "**/*" if use == "database" else "*"))
+                if use == "backups":
+                    sizes[use] += sum(file_sizes(folder, "*.d/*"))
         return [self._forecast(folder, sizes, now) for folder, sizes in disks.values()]
 
     def _forecast(self, folder: Path, sizes: Counter[str], now: float) -> DiskUsage:

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec import Struct
 from psycopg.rows import TupleRow
 
+from connserver.storage import change_log
 from connserver.storage.connection import BoundedConnection
 from partition.archive.sql import KEEP_ROUNDS, WHOLE_BOUNDS, WRITE_BOUNDS, set_bounds
 
@@ -76,12 +77,19 @@ def advance(connection: BoundedConnection) -> Progress:
         # KEEP_ROUNDS is unavailable while a worker preloads a group for a split.
         if is_due and connection.execute(TRY_COMPLETE, (KEEP_ROUNDS,)).fetchone() == (True,):
             if is_exact:
-                connection.execute(MOVE, (least - 1,))
+                merge_rounds(connection, least - 1)
                 connection.execute(COMPLETE, (least - 1,))
             number = latest + 1
             connection.execute(BEGIN, (number,))
     set_bounds(connection, WRITE_BOUNDS)
     return Progress(number, "")
+
+
+def merge_rounds(connection: BoundedConnection, last_round: int) -> None:
+    """Move the changes of all rounds up to this one into the `objects` table."""
+    if change_log.has_change_log(connection):
+        connection.execute(change_log.APPEND_ROUNDS, (last_round,))
+    connection.execute(MOVE, (last_round,))
 
 
 def _read_progress(connection: BoundedConnection) -> TupleRow:

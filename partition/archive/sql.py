@@ -26,6 +26,7 @@ from connserver.protocol.ids import (
     split_base_op,
     to_bigint,
 )
+from connserver.storage import change_log
 from connserver.storage.connection import BoundedConnection, Bounds, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import bigint_ranges
@@ -51,7 +52,8 @@ FENCE: Final = (
     "FROM (SELECT archived_op, updated_at FROM partition_groups WHERE group_id = %(group)s "
     "FOR NO KEY UPDATE) AS previous (op, at) "
     "WHERE group_id = %(group)s AND era = %(era)s AND view <= %(view)s AND archived_op <= %(op)s "
-    "RETURNING previous.op, first_partition, last_partition, (SELECT round FROM cluster), previous.at"
+    "RETURNING previous.op, first_partition, last_partition, (SELECT round FROM cluster), previous.at, "
+    f"{change_log.EXISTS}"
 )
 """The subquery locks the row. Otherwise, after waiting for a deposed primary's last write, it would return
 the values from before that write, and the history would get those operations twice."""
@@ -188,10 +190,10 @@ def write(
             fenced_row = connection.execute(FENCE, fence).fetchone()
             if fenced_row is None:
                 return Refused(read_group(connection, group))
-            previous_op, first, last, current_round, previous_at = fenced_row
+            previous_op, first, last, current_round, previous_at, has_change_log = fenced_row
             if previous_op < request.expected_op:
                 raise _Rollback(previous_op)
-            _write_rows(connection, request, first, last)
+            _write_rows(connection, request, first, last, has_change_log=has_change_log)
             if request.causes is not None:
                 history.write(connection, group, request, previous_op, previous_at)
             _insert_new_groups(connection, group, last, request)
@@ -239,7 +241,9 @@ def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
     connection.bounds = bounds
 
 
-def _write_rows(connection: BoundedConnection, request: Write, first: int, last: int) -> None:
+def _write_rows(
+    connection: BoundedConnection, request: Write, first: int, last: int, *, has_change_log: bool
+) -> None:
     """Write the images: to `objects` in round 0, otherwise to `newer`, with tombstones for deletions."""
     for partition in {image.oid >> 48 for image in request.images}:
         # The fence protects only this group's rows.
@@ -265,6 +269,9 @@ def _write_rows(connection: BoundedConnection, request: Write, first: int, last:
     if not request.round:
         for start in range(0, len(deleted), ARCHIVE_STATEMENT_ROWS):
             connection.execute(DELETE, (deleted[start : start + ARCHIVE_STATEMENT_ROWS],))
+        if has_change_log and (stored or deleted):
+            changed = [*(image.oid for image in stored), *map(from_bigint, deleted)]
+            connection.execute(change_log.APPEND, (id_array(changed),))
 
 
 def _find_deleted(

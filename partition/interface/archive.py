@@ -4,16 +4,11 @@ from __future__ import annotations
 
 from connserver.protocol.records import record_reader
 from connserver.storage.connection import BoundedConnection
-from partition.archive.rounds import MOVE
+from partition.archive.rounds import merge_rounds
 from partition.features.administration.plugin_secrets import StoredSecrets
 from partition.process.archived_groups import regroup
 
 __all__ = ["encrypted_secrets", "merge_rounds", "regroup"]
-
-
-def merge_rounds(connection: BoundedConnection, last_round: int) -> None:
-    """Move the changes of all rounds up to this one into the `objects` table."""
-    connection.execute(MOVE, (last_round,))
 
 
 def encrypted_secrets(connection: BoundedConnection) -> dict[str, bytes]:

@@ -10,6 +10,7 @@ from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, even_groups, from_bigint, to_bigint
+from connserver.storage.change_log import drop_change_log
 from connserver.storage.connection import BoundedConnection, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import stored_groups
@@ -31,6 +32,7 @@ def regroup(
 
     `begun` is the cluster's initial number of groups.
     """
+    drop_change_log(connection)
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
     changes = regrouped(images, even_groups(begun), after, round_, is_split=is_split)

@@ -15,7 +15,9 @@ import tomllib
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path, PurePath, PurePosixPath
 from typing import IO, Final
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
@@ -25,7 +27,7 @@ import msgspec
 from connserver import system
 from connserver.admin.backup.settings import settings_text
 from connserver.admin.copies import is_copy, is_service
-from connserver.admin.operations import Progress
+from connserver.admin.operations import Progress, ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import ClusterConfig
 from connserver.config.rehearsals import is_isolated
@@ -40,6 +42,7 @@ REQUIREMENTS: Final = "requirements.txt"
 FOR_VERSION: Final = "  # for the stored plugin version "
 """In REQUIREMENTS, stands between a library that the game has dropped and a digest."""
 ORIGIN: Final = "origin.json"
+TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 1 << 20
@@ -65,7 +68,7 @@ class Origin(AdminRecord):
             cluster=config.cluster.name,
             domain=config.https.domain,
             machine=socket.gethostname(),
-            time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+            time=time.strftime(TIME_FORMAT, time.gmtime()),
             is_copy=is_copy(config) or _was_run_by_dev(config),
             is_service=is_service(config),
             is_isolated=is_isolated(config),
@@ -107,6 +110,31 @@ def append_attachments(
             archive.write(path, WEB_PREFIX + relative.as_posix())
             count += 1
     return count
+
+
+def copy_attachments(backup: Path, stream: IO[bytes], as_of: float) -> None:
+    """Append the archive of a verified backup, with the time of a later moment as that of its origin."""
+    stream.write(MARKER)
+    with ZipFile(backup) as source, ZipFile(stream, "w") as archive:
+        archive.comment = MARKER
+        origin = msgspec.json.decode(source.read(ORIGIN), type=Origin)
+        origin = msgspec.structs.replace(origin, time=time.strftime(TIME_FORMAT, time.gmtime(as_of)))
+        archive.writestr(ORIGIN, msgspec.json.encode(origin))
+        for entry in source.infolist():
+            if entry.filename != ORIGIN:
+                with source.open(entry) as content, archive.open(copy(entry), "w") as target:
+                    shutil.copyfileobj(content, target, CHUNK_BYTES)
+
+
+def source_digests(config: ClusterConfig) -> tuple[str, str]:
+    """Return one digest that changes with the settings and libraries, and one for the web files."""
+    settings = sha256((settings_text(config) + _libraries(config)).encode())
+    web_files = sha256()
+    with suppress(ClusterError, OSError):  # the files are being replaced, so the digest may as well differ
+        for relative, path in _served_files(config, ignore):
+            status = path.stat()
+            web_files.update(f"{relative} {status.st_size} {status.st_mtime_ns}\n".encode())
+    return settings.hexdigest(), web_files.hexdigest()
 
 
 def _libraries(config: ClusterConfig) -> str:

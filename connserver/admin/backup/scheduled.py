@@ -1,233 +1,211 @@
-"""A host's `backup` process: takes, verifies, copies and removes backups as `[backup]` says.
+"""A host's `backup` process: runs the parts of the job side by side, and reports their state.
 
-Invariant: a file gets a name of the series only after it has been verified, and an older one is removed only
-after that. The directory is therefore the only record that the job needs. Only a file that this process has
-verified is uploaded, so that one which was damaged later never replaces its good copy.
-
-Every machine takes its own backups, but one copy is enough. A machine leaves it to a healthy one with a lower
-node name, for a limited time. That needs no agreement: in doubt, both upload.
+The backup directory is the only record that the job needs, so the process can be killed at any time.
 """
 
 from __future__ import annotations
 
-import os
-import shutil
 import time
-from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import replace
-from pathlib import Path
+from math import inf
 from typing import TYPE_CHECKING, Final
 
-from connserver import system, telemetry
-from connserver.admin.backup.remote_copy import RemoteCopy
-from connserver.admin.backup.series import Series, last_scheduled_time
-from connserver.admin.backup.verify import BackupContents, verify_backup
-from connserver.admin.backup.write import write_backup
-from connserver.admin.client import Admin
+from connserver import system
+from connserver.admin.backup.activity import Activity
+from connserver.admin.backup.continuous import STEP_INTERVAL_S, ContinuousBackup
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.full_backups import FullBackups
+from connserver.admin.backup.housekeeping import Housekeeping
+from connserver.admin.backup.increments import Step
+from connserver.admin.backup.offsite import OffsiteCopy
+from connserver.admin.backup.retention import HOUR_S
 from connserver.admin.copies import is_copy
-from connserver.admin.following import call_across_restart
 from connserver.admin.host.checks.stored_state import stored_cluster_id
-from connserver.admin.roles import OPERATOR, Operator
-from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.states import BACKUP, BACKUP_NOT_TAKEN
-from connserver.errors import ClusterError, ConnServerError
+from connserver.cluster.backup_progress import BackupProgress
+from connserver.cluster.states import BACKUP_NOT_TAKEN, CHECKING
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
+from connserver.storage.increment_file import Position
 from connserver.util.backoff import Backoff
-from connserver.util.quantities import counted, megabytes
+from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
+    from connserver.config import ClusterConfig
 
+REPORT_INTERVAL_S: Final = 2.0
+CHECK_INTERVAL_S: Final = 60.0
 RETRY_S: Final = Backoff(60.0, 3_600.0)
-SPARE_BYTES: Final = 256 << 20
-"""Left free on the disk, which may also hold the write-ahead log."""
 MAX_STALL_HOURS: Final = 3
-COPY_WAIT_S: Final = 1_800
-"""How long after its own backup a machine waits for the copy of another."""
-SCHEDULE: Final = Operator("schedule", OPERATOR)
-"""The operator that the audit log records for scheduled backups."""
-
-log = telemetry.get_logger(__name__)
+MAX_AGE_MINUTES: Final = 5
+"""Continuous backups raise an alert when their newest data is older."""
 
 
-class _Unattended:
-    """Calls `check` instead of showing the progress of a backup."""
+class Backups:
+    """The parts of the job for one cluster's game data, and the activities that run them."""
 
-    def __init__(self, check: Callable[[], None]) -> None:
-        self._check = check
+    def __init__(self, config: ClusterConfig, cluster_id: str) -> None:
+        self._config = config.backup
+        self._directory = BackupDirectory.of(config, cluster_id)
+        self._continuous = ContinuousBackup(config, self._directory, self._on_step)
+        self._fulls = FullBackups(config, self._directory, self._continuous)
+        self._housekeeping = Housekeeping(config.backup, self._directory, self._fulls)
+        self._offsite = OffsiteCopy(config, self._directory, self._fulls)
+        self._has_remote = bool(config.backup.copy_to) and not is_copy(config)
+        self._stepping = Activity(self._continuous.run, STEP_INTERVAL_S)
+        self._trimming = Activity(self._housekeeping.make_room, CHECK_INTERVAL_S)
+        self._taking = Activity(self._take, CHECK_INTERVAL_S, RETRY_S)
+        self._copying = Activity(self._copy, CHECK_INTERVAL_S, RETRY_S)
+        self._sending = Activity(self._send, STEP_INTERVAL_S)
+        self.activities = [self._stepping, self._trimming, self._taking]
+        if self._has_remote:
+            self.activities += [self._copying, self._sending]
+        self._has_taken = False
+        self._has_copied = not self._has_remote
+        self._local_until = 0.0
+        self._confirmed: tuple[Position, float] | None = None
+        """A position at the remote, and the last time at which it had all data."""
+        self._stepping_since = inf
+        self._sending_since = inf
 
-    def say(self, line: str) -> None:
-        pass
+    def retry(self) -> None:
+        """Verify the latest backup and its copy again, and repeat what has failed."""
+        self._fulls.verified = ""
+        self._offsite.check_again()
+        for activity in self.activities:
+            activity.wake()
 
-    def show(self, text: str) -> None:
-        self._check()
+    def close(self) -> None:
+        """Release the connection and the rclone process."""
+        self._continuous.close()
+        self._offsite.close()
+
+    def _on_step(self, step: Step) -> None:
+        if step.starts_over:
+            self._fulls.has_base = False
+            self._taking.wake()
+        self._offsite.enqueue(step.names)
+        self._sending.wake()
+
+    def _take(self, now: float) -> None:
+        before = self._fulls.verified
+        self._fulls.run(now)
+        self._has_taken = True
+        if self._fulls.verified != before:
+            self._copying.wake()
+        # Not after a failure: the earlier backups may then be all that can repair the game.
+        self._housekeeping.run(now)
+
+    def _copy(self, now: float) -> None:
+        has_taken = self._has_taken
+        self._offsite.synchronize(now)
+        self._has_copied = has_taken
+        self._sending.wake()
+
+    def _send(self, now: float) -> None:
+        self._offsite.send_steps()
+        if self._sending.error:  # the remote is back
+            self._copying.wake()
+
+    @property
+    def last_success(self) -> str:
+        """The time of the latest full backup. CHECKING follows until it has been verified and copied."""
+        taken_at = self._fulls.taken_at
+        text = _format(taken_at) if taken_at else ""
+        if self._has_taken and self._has_copied:
+            return text
+        if self._taking.error or self._copying.error:
+            return text
+        return f"{text} {CHECKING}".strip()
+
+    def progress(self) -> BackupProgress:
+        """Return up to which times the data is saved. An idle game is saved up to its last check."""
+        newest_time, newest_position = self._offsite.newest
+        offsite_until = newest_time
+        if self._continuous.saved is not None:
+            position, saved_until = self._continuous.saved
+            if self._fulls.has_base:
+                self._local_until = saved_until
+            if newest_position and newest_position.chain == position.chain and newest_position >= position:
+                self._confirmed = newest_position, saved_until
+        # The first step after a quiet night must not look as if the remote were hours behind.
+        if self._confirmed is not None and self._confirmed[0] == newest_position:
+            offsite_until = self._confirmed[1]
+        return BackupProgress(
+            local_until=max(self._local_until, self._fulls.taken_at),
+            offsite_until=offsite_until,
+            is_offsite_continuous=self._is_offsite_continuous,
+            has_remote=self._has_remote,
+        )
+
+    @property
+    def _is_offsite_continuous(self) -> bool:
+        return self._has_remote and self._continuous.is_enabled and self._offsite.is_continuous
+
+    def problem(self, now: float) -> tuple[str, str]:
+        """Return the most serious problem with its code; see `PeriodicJob`."""
+        late = self._late_data(now)
+        if error := self._taking.error:
+            return self._failure("The scheduled backup has failed", error), BACKUP_NOT_TAKEN
+        if error := self._copying.error:
+            return self._failure(f"The backup was not copied to {self._config.copy_to}", error), ""
+        hours = min(self._config.every_hours, MAX_STALL_HOURS)
+        if max(self._taking.running_s, self._copying.running_s) > hours * HOUR_S:
+            overdue = f"A backup is overdue: it has not finished after {counted(hours, 'hour')}."
+            return f"{overdue} Check PostgreSQL, the disk and the destination of the copy.", ""
+        return late, ""
+
+    def _late_data(self, now: float) -> str:
+        """Age counts from when this machine took on the work, so a start after a pause raises no alert."""
+        if not self._continuous.is_enabled:
+            return ""
+        self._stepping_since = min(self._stepping_since, now)
+        self._sending_since = min(self._sending_since, now)
+        if not (self._is_offsite_continuous and self._offsite.is_uploader):
+            self._sending_since = inf
+        progress = self.progress()
+        oldest = now - MAX_AGE_MINUTES * 60
+        too_old = f"is more than {MAX_AGE_MINUTES} minutes old"
+        if max(progress.local_until, self._stepping_since) < oldest:
+            reason = self._stepping.error or "PostgreSQL or the disk is slow; see `cs-cluster status`"
+            return self._failure(f"The newest data in this machine's backups {too_old}", reason)
+        if max(progress.offsite_until, self._sending_since) < oldest:
+            reason = self._sending.error or "the upload is slow; check the network and the remote"
+            return self._failure(f"The newest data at {self._config.copy_to} {too_old}", reason)
+        return ""
+
+    def _failure(self, summary: str, reason: Exception | str) -> str:
+        if isinstance(reason, OSError):
+            reason = f"{reason}; check that the cluster's account can write to {self._directory.path}"
+        return f"{summary}: {str(reason).rstrip('.')}. It is retried automatically."
 
 
 class BackupJob:
-    """See `PeriodicJob`."""
+    """See `PeriodicJob`. A run only reports on the activities, which have their own threads."""
 
-    def __init__(self, config: ClusterConfig, locations: Locations) -> None:
+    stall_s = MAX_AGE_MINUTES * 60.0
+    stall_problem = "The backup job does not respond. Check the disk of the backup directory."
+
+    def __init__(self, config: ClusterConfig) -> None:
+        self.last_success = ""
+        self.problem = ""
+        self.problem_code = ""
+        self.progress = BackupProgress()
         self._config = config
-        self._locations = locations
-        self._directory = locations.backup_dir
-        self._uploads = bool(config.backup.copy_to) and not is_copy(config)
-        self._verified = self._copied = ""
-        """The latest backup that is known to be intact, and to be at the remote destination."""
-        self._damaged: set[str] = set()
-        self._failures, self._failed_at = 0, 0.0
-        hours = min(config.backup.every_hours, MAX_STALL_HOURS)
-        self.stall_s = 3_600.0 * hours
-        self.stall_problem = (
-            f"A backup is overdue: it has not finished after {counted(hours, 'hour')}. Check PostgreSQL, the "
-            "disk and the destination of the copy."
-        )
-        self.last_success = self.problem = self.problem_code = ""
-        if series := self._series():
-            with suppress(OSError):  # the first run reports it
-                self._latest(series, time.time())
+        self._backups: Backups | None = None
 
     def run(self, now: float, *, retry_now: bool) -> None:
-        """Take a backup if one is due, and copy it if that has not been done yet."""
-        is_waiting = self._failures and 0 <= now - self._failed_at < RETRY_S.delay(self._failures)
-        if (is_waiting and not retry_now) or not (series := self._series()):
-            return
-        failure, code = "The scheduled backup has failed", BACKUP_NOT_TAKEN
+        """Start the activities once the nodes have formed the cluster, and update the attributes."""
+        if self._backups is None:
+            cluster_id = stored_cluster_id(self._config)
+            if not cluster_id:
+                return
+            self._backups = Backups(self._config, cluster_id)
         if retry_now:
-            self._verified = self._copied = ""
-        try:
-            due = series.name(last_scheduled_time(self._config.backup, now))
-            while (latest := self._latest(series, now)) >= due and latest != self._verified:
-                self._verify_again(latest)
-            if latest < due:
-                self._take(series, now, latest)
-                latest = self._latest(series, now)
-            failure, code = f"The backup {latest} was not copied to {self._config.backup.copy_to}", ""
-            self._copy(series, latest, now)
-        except (ConnServerError, OSError) as error:
-            log.warning("backup.failed", reason=str(error))
-            self._failures, self._failed_at = self._failures + 1, now
-            self.problem = f"{failure}: {self._explain(error).rstrip('.')}. It is retried automatically."
-            self.problem_code = code
-        else:
-            self._failures, self.problem, self.problem_code = 0, "", ""
-
-    def _explain(self, error: Exception) -> str:
-        if isinstance(error, OSError):
-            return f"{error}; check that the cluster's account can write to {self._directory}"
-        return str(error)
-
-    def _series(self) -> Series | None:
-        """None until the nodes have formed the cluster."""
-        cluster_id = stored_cluster_id(self._config)
-        node = self._config.host_nodes[0].name
-        return Series(self._config.cluster.name, node, cluster_id) if cluster_id else None
-
-    def _names(self) -> list[str]:
-        return [file.name for file in self._directory.iterdir()] if self._directory.exists() else []
-
-    def _latest(self, series: Series, now: float) -> str:
-        """Return the name of the latest backup or "", and update `last_success`."""
-        name = series.latest({*self._names()} - self._damaged, now)
-        taken_at = series.among([name]).get(name)
-        self.last_success = "" if taken_at is None else _format(taken_at)
-        return name
-
-    def _verify(self, file: Path) -> BackupContents:
-        return verify_backup(file, self._config.cluster.name, storage_dir=self._locations.storage_dir)
-
-    def _verify_again(self, name: str) -> None:
-        """A file that fails no longer counts. It stays, because the cause may be elsewhere."""
-        try:
-            self._verify(self._directory / name)
-            self._verified = name
-        except (ConnServerError, OSError) as error:
-            log.warning("backup.failed", file=name, reason=str(error))
-            self._damaged.add(name)
-
-    def _take(self, series: Series, now: float, previous: str) -> None:
-        system.make_private_directory(self._directory)
-        if not system.may_access(self._directory, os.W_OK | os.X_OK):
-            raise PermissionError("permission denied")
-        unverified = self._directory / f"{series.cluster}-{series.node}.unverified"
-        unverified.unlink(missing_ok=True)
-        self._require_space((self._directory / previous).stat().st_size if previous else 0)
-        file = self._directory / series.name(now)
-        try:
-            self._write_and_verify(unverified)
-            system.replace(unverified, file)
-        finally:
-            unverified.unlink(missing_ok=True)
-        self._verified = file.name
-        self._damaged.discard(file.name)
-        system.sync_directory(self._directory)  # or a power failure could keep only the removals below
-        log.info("backup.taken", file=str(file), bytes=file.stat().st_size)
-        for name in series.expired(self._names(), file.name, self._config.backup.keep):
-            (self._directory / name).unlink()
-
-    def _require_space(self, expected: int) -> None:
-        free, needed = shutil.disk_usage(self._directory).free, expected + SPARE_BYTES
-        if free < needed:
-            raise ClusterError(
-                f"the disk of {self._directory} has less than {megabytes(needed)} free; free some space, or "
-                "set another `directory` under [backup]"
-            )
-
-    def _write_and_verify(self, file: Path) -> None:
-        with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
-            with suppress(ClusterError):  # new settings restart this process together with its node
-                call_across_restart(admin, GetStatus())
-            # The backup may be the first, or much larger than the previous one.
-            write_backup(admin, str(file), progress=_Unattended(lambda: self._require_space(0)))
-        contents = self._verify(file)
-        if contents.damaged:  # it would push out the backups that can repair them
-            raise ClusterError(
-                f"it has {counted(contents.damaged, 'damaged object')}, so the earlier backups were kept "
-                "instead; see the alert object-damaged"
-            )
-
-    def _copy(self, series: Series, latest: str, now: float) -> None:
-        if not self._uploads or latest == self._copied:
-            return
-        remote = RemoteCopy(self._config.backup, self._directory, self._config.file.parent)
-        names: list[str] = []
-        if peers := self._healthy_peers():
-            with suppress(ClusterError):  # the first upload creates the directory, and reports other errors
-                names = remote.list_names()
-        if latest not in names:  # otherwise this machine's upload may be incomplete
-            if _has_copy(series, peers, names, since=last_scheduled_time(self._config.backup, now)):
-                self._copied = latest
-                return
-            is_recent = now < series.among([latest])[latest] + COPY_WAIT_S
-            if is_recent and any(node < series.node for node in peers):
-                return
-        remote.upload(latest)
-        remote.remove(series.expired_copies(remote.list_names(), latest, self._config.backup))
-        self._copied = latest
-        log.info("backup.copied", file=latest)
-
-    def _healthy_peers(self) -> dict[str, str]:
-        """Return the `last_success` of the other machines' jobs that run without a problem, by node."""
-        if self._config.host_nodes == self._config.nodes:
-            return {}
-        try:
-            with Admin(self._config, self._locations) as admin:
-                status = admin.call(GetStatus())
-        except ClusterError:
-            return {}
-        alive = {node.name for node in status.nodes if node.state == "alive"} - {self._config.local.node}
-        jobs = (row for row in status.processes if row.role == BACKUP and row.node in alive)
-        return {job.node: job.endpoint for job in jobs if job.state == "ready" and not job.reason}
-
-
-def _has_copy(series: Series, peers: dict[str, str], names: list[str], since: float) -> bool:
-    """Whether `names` has a recent backup of a peer. A file may be incomplete until its job reports it."""
-    return any(
-        taken_at >= since and _format(taken_at) == reported
-        for node, reported in peers.items()
-        for taken_at in replace(series, node=node).among(names).values()
-    )
+            self._backups.retry()
+        for activity in self._backups.activities:
+            activity.keep_running()
+        self.last_success = self._backups.last_success
+        self.problem, self.problem_code = self._backups.problem(now)
+        self.progress = self._backups.progress()
 
 
 def _format(moment: float) -> str:
@@ -237,7 +215,7 @@ def _format(moment: float) -> str:
 def main(options: ProcessOptions) -> int:
     """Run until the supervisor stops this process; returns the exit status."""
     system.lower_priority(whole_session=False)  # workers and gateways get the CPU first
-    return run_periodically(options, BackupJob(options.config, options.locations))
+    return run_periodically(options, BackupJob(options.config), REPORT_INTERVAL_S)
 
 
 if __name__ == "__main__":

@@ -1,77 +1,83 @@
-"""The names and times of scheduled backups. Pure.
-
-A name includes the node and the cluster's id. A series therefore never removes the backups of other game
-data, such as those that a new, empty server finds at its remote destination.
-"""
+"""Names the files that one machine writes, and says when its full backups are due. Pure."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
-from contextlib import suppress
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
+from connserver.admin.backup.names import (
+    FOLDER_SUFFIX,
+    ID_CHARS,
+    MAX_LABEL_CHARS,
+    TIME_FORMAT,
+    Full,
+    parse_name,
+)
 from connserver.config import BackupConfig
 
-TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-ID_CHARS: Final = 8
 CLOCK_TOLERANCE_S: Final = 3_600
 """A backup that is dated further ahead was taken with a wrong clock, and does not count as the latest."""
 
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """The scheduled backups that one machine takes of one cluster's game data."""
+    """The scheduled backups that one machine takes of one cluster's game data. See `names`."""
 
     cluster: str
     node: str
     cluster_id: str
 
-    def name(self, time: float) -> str:
-        """The file name of a backup that is taken at this time."""
-        return f"{self.cluster}-{datetime.fromtimestamp(time, UTC):{TIME_FORMAT}}-{self.node}{self._ending}"
+    @property
+    def short_id(self) -> str:
+        """The cluster ID as it appears in names."""
+        return self.cluster_id[:ID_CHARS]
 
-    def among(self, names: Iterable[str], *, any_node: bool = False) -> dict[str, float]:
-        """Select this series, or those of all nodes, from file names: oldest first, with their times."""
-        ending = (".+" if any_node else re.escape(self.node)) + re.escape(self._ending)
-        pattern = re.compile(rf"{re.escape(self.cluster)}-(\d{{8}}T\d{{6}}Z)-{ending}")
-        times = {}
-        for match in filter(None, map(pattern.fullmatch, sorted(names))):
-            with suppress(ValueError):  # not a date, so someone else has chosen this name
-                times[match[0]] = datetime.strptime(match[1], TIME_FORMAT).replace(tzinfo=UTC).timestamp()
-        return times
+    @property
+    def folder(self) -> str:
+        """The folder of everything but the full backups."""
+        return f"{self.cluster}-{self.short_id}{FOLDER_SUFFIX}"
+
+    def name(self, time: float) -> str:
+        """The name of a full backup that is taken at this time."""
+        return f"{self.cluster}-{_stamp(time)}-{self.node}-{self.short_id}.backup"
+
+    def step_name(self, chain: str, first: int, last: int) -> str:
+        """The name of the increment between two cuts."""
+        return f"{self.folder}/{chain}-{first}-{last}.step"
+
+    def merged_name(self, chain: str, first: int, last: int) -> str:
+        """The name of the increment that combines the steps between two cuts."""
+        return f"{self.folder}/{chain}-{first}-{last}.merged"
+
+    def base_name(self, chain: str, first: int, last: int, time: float) -> str:
+        """The name of the file that places the full backup of this time between two cuts."""
+        return f"{self.folder}/{chain}-{first}-{last}-{_stamp(time)}-{self.node}.base"
+
+    def mark_name(self, position: int, label: str) -> str:
+        """The name of a restore point."""
+        safe_label = re.sub(r"[^A-Za-z0-9_.]", "-", label[:MAX_LABEL_CHARS])
+        return f"{self.folder}/{position}-{safe_label}.mark"
+
+    def among(self, names: Iterable[str]) -> dict[str, float]:
+        """Select the full backups of this series from file names: oldest first, with their times."""
+        fulls = (entry for entry in map(parse_name, names) if isinstance(entry, Full))
+        return dict(sorted((full.name, full.time) for full in fulls if full.name == self.name(full.time)))
 
     def latest(self, names: Iterable[str], now: float) -> str:
-        """The name of the latest backup, or ""."""
+        """The name of the latest full backup, or ""."""
         past = (name for name, time in self.among(names).items() if time <= now + CLOCK_TOLERANCE_S)
         return max(past, default="")
 
-    def expired(self, names: Iterable[str], latest: str, keep: int) -> list[str]:
-        """The backups to remove so that `keep` remain: `latest`, and the ones just before it."""
-        older = [name for name in self.among(names) if name < latest]
-        return older[: max(0, len(older) - keep + 1)]
 
-    def expired_copies(self, names: Collection[str], latest: str, config: BackupConfig) -> list[str]:
-        """The files to remove at the destination that all nodes share, including those of a lost node.
-
-        Copies by several nodes for the same scheduled time count as one, so they do not shorten the history.
-        """
-        times = self.among(names, any_node=True)
-        scheduled = {
-            name: last_scheduled_time(config, time) for name, time in times.items() if name <= latest
-        }
-        kept = sorted({*scheduled.values()})[-config.keep :]
-        older = (name for name, time in scheduled.items() if time not in kept)
-        return sorted({*older, *self.expired(names, latest, config.keep)})
-
-    @property
-    def _ending(self) -> str:
-        return f"-{self.cluster_id[:ID_CHARS]}.backup"
-
-
-def last_scheduled_time(config: BackupConfig, now: float) -> float:
-    """The latest time up to `now` for which a backup was scheduled."""
+def last_scheduled_time(config: BackupConfig, now: float, every_hours: int = 0) -> float:
+    """The latest time up to `now` for which a backup was scheduled, or would be with another interval."""
     hour, minute = map(int, config.at.split(":"))
-    return int(now) - (int(now) - 3_600 * hour - 60 * minute) % (3_600 * config.every_hours)
+    interval_s = 3_600 * (every_hours or config.every_hours)
+    return int(now) - (int(now) - 3_600 * hour - 60 * minute) % interval_s
+
+
+def _stamp(time: float) -> str:
+    return f"{datetime.fromtimestamp(time, UTC):{TIME_FORMAT}}"

@@ -167,7 +167,7 @@ def replaced_bytes(file: Path, folder: Path, show: Callable[[str], None]) -> int
     return file.stat().st_size
 
 
-def wait_until_archived(admin: Admin, dsn: str) -> str:
+def wait_until_archived(admin: Admin, dsn: str, timeout_s: float | None = None) -> str:
     """Wait for a limited time until the archive is consistent as of a time after this call.
 
     Return the time that it has reached, in UTC.
@@ -176,6 +176,7 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
     from connserver.admin.host.archive_refill import missing_groups
     from connserver.storage.connection import Bounds, connect, storage_errors
 
+    timeout_s = timeout_s or ARCHIVE_TIMEOUT_S
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
         started_at = connection.execute("SELECT now()").fetchone()
         admin.clock.sleep(STATUS_DELAY_S)
@@ -189,7 +190,7 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
                 groups = admin.call(GetStatus()).groups
                 return all(group.archived >= commits.get(group.id, 0) for group in groups)
 
-            until(admin.clock, is_archived, ARCHIVE_TIMEOUT_S)
+            until(admin.clock, is_archived, timeout_s)
         if status is not None and (missing := missing_groups(status, dsn)):
             raise ClusterError(
                 f"PostgreSQL lacks data of group {missing[0]} that was archived before, so nothing was "
@@ -197,7 +198,7 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
                 "otherwise check that all machines use the same one"
             )
 
-        for _ in attempts(admin.clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
+        for _ in attempts(admin.clock, timeout_s, POLL_INTERVAL_S):
             is_later, moment = connection.execute(READ_MOMENT, started_at).fetchone() or (True, "")
             if is_later:
                 break

@@ -51,8 +51,9 @@ def try_destination(settings: BackupConfig, game_directory: Path) -> None:
     name = f"connserver-test-{secrets.token_hex(8)}"
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, name).write_bytes(b"Written by `cs-cluster deploy` to test this destination.\n")
-        remote = RemoteCopy(settings, Path(folder), game_directory)
-        remote.upload(name)
+        remote = RemoteCopy(settings, game_directory)
+        remote.upload([name], Path(folder))
+        remote.verify(name, Path(folder))
         remote.remove([name])
 
 

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.integrity import verify_base
 from connserver.admin.backup.series import Series
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.client import Admin
@@ -102,6 +104,9 @@ def _expendable(
         yield Remedy(f"the rotated log files ({_size(files)})", partial(_delete, locations, files))
     yield from _history(config)
     if device_of(locations.backup_dir) in map(device_of, filter(is_short, needed)):
+        if files := _older_increments(config):
+            description = f"the restore points before the newest full backup ({_size(files)})"
+            yield Remedy(description, partial(_delete, locations, files))
         for file in filter(is_short, _older_backups(config)):
             yield Remedy(f"the backup {file.name} ({_size([file])})", partial(_delete, locations, [file]))
         yield from _history(config)
@@ -163,6 +168,18 @@ def _delete_history(config: ClusterConfig) -> None:
     raise ClusterError(f"{failure}; see `cs-cluster logs --process storage`, and repeat this command")
 
 
+def _older_increments(config: ClusterConfig) -> list[Path]:
+    """Return the increments that end before the newest full backup, if that is intact."""
+    directory = BackupDirectory.of(config, stored_cluster_id(config))
+    with suppress(ConnServerError, OSError):
+        catalog = directory.catalog()
+        newest = catalog.moment_at(None)
+        verify_base(directory.path, newest.full, newest.base, Locations(config).storage_dir)
+        begun = newest.base.first / 1000 if newest.base else newest.time
+        return [directory.path / each.name for each in catalog.increments if each.time < begun]
+    return []
+
+
 def _older_backups(config: ClusterConfig) -> list[Path]:
     """Return the scheduled backups before the newest one that is intact, oldest first."""
     locations = Locations(config)
@@ -171,6 +188,6 @@ def _older_backups(config: ClusterConfig) -> list[Path]:
     while latest := series.latest(names, time.time()):
         with suppress(ConnServerError, OSError):
             verify_backup(locations.backup_dir / latest, series.cluster, storage_dir=locations.storage_dir)
-            return [locations.backup_dir / name for name in series.expired(names, latest, keep=1)]
+            return [locations.backup_dir / name for name in series.among(names) if name < latest]
         names.remove(latest)
     return []

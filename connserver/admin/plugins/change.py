@@ -27,6 +27,7 @@ from typing import Final, Literal
 from msgspec.structs import asdict, replace
 
 from connserver import system
+from connserver.admin.backup.marks import try_mark
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.consent import ALLOW_HARM, UNCHANGED, Approve, Harm, Risks, require_consent
@@ -198,11 +199,16 @@ def roll_out(
     impacts = [*_impacts(plans.values()), *canary_impacts]
     risks = _risks(list(plans.values()), impacts)
     switched: list[PluginChanged] = []
+    warnings = {text for plan in plans.values() for text in plan.warnings}
     if not dry_run:
         # A detach keeps all stored data, and removes the plugin's fields and methods on purpose.
         removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
         approve(removals if change.action == "detach" else risks)
         accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
+        label = f"{change.action} {next(iter(plans.values())).name}"
+        with _before_switching(change, list(plans)):
+            if problem := try_mark(admin, label, show, is_urgent=change.action in ("rollback", "detach")):
+                warnings.add(problem)
         switched = _switch_all(
             admin, dataclasses.replace(change, accepted=accepted), plans, group_count, show
         )
@@ -223,7 +229,7 @@ def roll_out(
         invisible=_invisible_fields(results),
         risks=risks,
         impacts=[str(impact) for impact in impacts if not impact.deletes],
-        warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
+        warnings=sorted(warnings),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
     )
 

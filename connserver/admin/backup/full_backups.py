@@ -1,0 +1,177 @@
+"""Takes and verifies a machine's full backups: on schedule, and whenever the increments need a new base.
+
+Invariant: a file gets a name of the series only after it has been verified.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from connserver import system, telemetry
+from connserver.admin.backup.attachments import source_digests
+from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.continuous import ContinuousBackup
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.integrity import BaseRecord, hash_file, read_base, verify_base
+from connserver.admin.backup.series import last_scheduled_time
+from connserver.admin.backup.verify import verify_backup
+from connserver.admin.backup.write import write_backup
+from connserver.admin.client import Admin
+from connserver.admin.following import call_across_restart
+from connserver.admin.polling import retry
+from connserver.admin.roles import OPERATOR, Operator
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.config import ClusterConfig, Locations
+from connserver.config.active_settings import active_config
+from connserver.errors import ClusterError, ConnServerError, StorageError
+from connserver.storage.increment_file import Position
+from connserver.util.files import replace_file
+from connserver.util.quantities import counted
+
+SCHEDULE: Final = Operator("schedule", OPERATOR)
+"""The operator that the audit log records for scheduled backups."""
+CUT_TIMEOUT_S: Final = 15.0
+"""A new cluster takes a few seconds to complete its first snapshot."""
+WEB_FILES_INTERVAL_S: Final = 3_600
+"""Web files that keep changing cause at most one full backup in this time."""
+
+log = telemetry.get_logger(__name__)
+
+
+class _Unattended:
+    """Calls `check` instead of showing the progress of a backup."""
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        self._check = check
+
+    def say(self, line: str) -> None:
+        pass
+
+    def show(self, text: str) -> None:
+        self._check()
+
+
+class FullBackups:
+    """`taken_at` is the time of the latest backup, or 0. `has_base`: the last step can be restored."""
+
+    def __init__(
+        self, config: ClusterConfig, directory: BackupDirectory, continuous: ContinuousBackup
+    ) -> None:
+        self.taken_at = 0.0
+        self.has_base = False
+        self.verified = ""
+        """The latest backup that is known to be intact."""
+        self.damaged: frozenset[str] = frozenset()
+        """Files that no longer count. They stay, because the cause may be elsewhere."""
+        self._config = config
+        self._locations = Locations(config)
+        self._directory = directory
+        self._continuous = continuous
+        self._web_files_due = 0.0
+        with suppress(OSError):  # the first run reports it
+            self._latest(directory.catalog(), time.time())
+
+    def run(self, now: float) -> None:
+        """Take a backup if one is due."""
+        position = self._continuous.position()  # first, so that the listing has its step
+        catalog = self._directory.catalog()
+        while (latest := self._latest(catalog, now)) and latest != self.verified:
+            if self.verify(catalog, latest):
+                self.verified = latest
+        needs_base = self._needs_base(catalog.without(self.damaged), position, now)
+        if self.taken_at < last_scheduled_time(self._config.backup, now):
+            self._take(now, latest, self._try_cut())
+        elif needs_base and (start := self._try_cut()):
+            self._take(max(now, self.taken_at + 1), latest, start)
+
+    def verify(self, catalog: Catalog, name: str) -> bool:
+        """Return whether a full backup is intact."""
+        base = next((base for base in catalog.bases if base.full == name), None)
+        try:
+            verify_base(self._directory.path, name, base, self._locations.storage_dir)
+        except (ConnServerError, OSError) as error:
+            log.warning("backup.failed", file=name, reason=str(error))
+            self.damaged |= {name}
+            return False
+        return True
+
+    def _latest(self, catalog: Catalog, now: float) -> str:
+        """Return the name of the latest backup or "", and update `taken_at`."""
+        series = self._directory.series
+        name = series.latest({full.name for full in catalog.fulls} - self.damaged, now)
+        self.taken_at = series.among([name]).get(name, 0.0)
+        return name
+
+    def _needs_base(self, catalog: Catalog, position: Position | None, now: float) -> bool:
+        """Whether the last step cannot be restored, or only with outdated settings or web files."""
+        if not self._continuous.is_enabled:
+            return False
+        moment = catalog.find_moment(position.ms / 1000) if position else None
+        self.has_base = moment is not None and moment.position == position
+        if moment is None or moment.base is None or not self.has_base:
+            return True
+        record = read_base(self._directory.path, moment.base)
+        settings, web_files = source_digests(active_config(self._config))
+        if record is None or record.settings != settings:
+            return True
+        if record.web_files == web_files or now < self._web_files_due:
+            return False
+        self._web_files_due = now + WEB_FILES_INTERVAL_S
+        return True
+
+    def _try_cut(self) -> Position | None:
+        """A full backup is useful even while steps fail, which has its own alert."""
+        if not self._continuous.is_enabled:
+            return None
+        try:
+            step = retry(time, lambda: self._continuous.cut(force=True), (StorageError,), CUT_TIMEOUT_S, 0.5)
+        except StorageError:
+            return None
+        return step.position
+
+    def _take(self, now: float, previous: str, start: Position | None) -> None:
+        folder = self._directory.path
+        series = self._directory.series
+        self._directory.create(with_folder=False)
+        unverified = folder / f"{series.cluster}-{series.node}.unverified"
+        unverified.unlink(missing_ok=True)
+        self._directory.require_space((folder / previous).stat().st_size if previous else 0)
+        file = folder / series.name(now)
+        digests = source_digests(active_config(self._config))
+        try:
+            self._write(unverified)
+            end = self._try_cut() if start else None
+            self._verify_new(unverified)
+            if start and end and start.chain == end.chain:
+                record = msgspec.json.encode(BaseRecord(hash_file(unverified), *digests))
+                replace_file(folder / series.base_name(end.chain, start.ms, end.ms, now), record.decode())
+                self.has_base = True
+            system.replace(unverified, file)
+        finally:
+            unverified.unlink(missing_ok=True)
+        system.sync_directory(folder)  # or a power failure could keep only the removal of older files
+        self.verified = file.name
+        self.damaged -= {file.name}
+        self.taken_at = int(now)
+        log.info("backup.taken", file=str(file), bytes=file.stat().st_size)
+
+    def _write(self, file: Path) -> None:
+        with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
+            with suppress(ClusterError):  # new settings restart this process together with its node
+                call_across_restart(admin, GetStatus())
+            # The backup may be the first, or much larger than the previous one.
+            write_backup(admin, str(file), progress=_Unattended(self._directory.require_space))
+
+    def _verify_new(self, file: Path) -> None:
+        contents = verify_backup(file, self._config.cluster.name, storage_dir=self._locations.storage_dir)
+        if contents.damaged:  # it would push out the backups that can repair them
+            raise ClusterError(
+                f"it has {counted(contents.damaged, 'damaged object')}, so the earlier backups were kept "
+                "instead; see the alert object-damaged"
+            )

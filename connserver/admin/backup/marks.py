@@ -1,0 +1,86 @@
+"""Marks restore points, so that a game can return to just before an update or a restore."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from math import ceil
+from typing import Final
+
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.names import RESTORE
+from connserver.admin.client import Admin
+from connserver.admin.host.checks.stored_state import stored_cluster_id
+from connserver.admin.host.database import existing_database, is_running, require_current
+from connserver.admin.operations import Progress
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.config import ClusterConfig, Locations
+from connserver.config.active_settings import active_config
+from connserver.errors import ConnServerError
+from connserver.util.accounts import acting_as
+
+ARCHIVE_TIMEOUT_S: Final = 4.0
+CUT_TIMEOUT_MS: Final = 3_000
+"""An update must work while the database is slow. Its mark then stands for the last regular step."""
+
+
+def mark_restore_point(admin: Admin, label: str, progress: Progress) -> None:
+    """Call `try_mark`, and report its problem."""
+    if problem := try_mark(admin, label, progress.show):
+        progress.say(f"Warning: {problem}.")
+
+
+def try_mark(admin: Admin, label: str, show: Callable[[str], None], *, is_urgent: bool = False) -> str:
+    """Save the present state under a label, if the game has backups. Return what went wrong, or "".
+
+    Unless the operation `is_urgent`, this first waits until the archive has all that is acknowledged.
+    """
+    config = active_config(admin.config)
+    if not config.backup.every_hours:
+        return ""
+    cluster_id = stored_cluster_id(config)
+    directory = BackupDirectory.of(config, cluster_id)
+    try:
+        if not cluster_id or not directory.path.is_dir():  # there is no backup to return to
+            return ""
+        if config.backup.continuous and is_running(config) and _can_cut(admin):
+            show("saving a restore point")
+            _cut(admin, directory, label, is_urgent=is_urgent)
+        else:
+            directory.write_mark(_position(time.time()), label)
+    except (ConnServerError, OSError) as error:
+        with suppress(OSError):
+            directory.write_mark(_position(time.time()), label)
+        return f"the restore point before this change lacks the latest data: {str(error).rstrip('.')}"
+    finally:
+        show("")
+    return ""
+
+
+def _can_cut(admin: Admin) -> bool:
+    return admin.call(GetStatus()).level >= FeatureLevel.RESTORES
+
+
+def _cut(admin: Admin, directory: BackupDirectory, label: str, *, is_urgent: bool) -> None:
+    from connserver.admin.backup.increments import last_position, write_step
+    from connserver.admin.backup.write import wait_until_archived
+    from connserver.storage.connection import Bounds
+
+    require_current(admin)
+    bounds = Bounds(statement_ms=CUT_TIMEOUT_MS, lock_ms=CUT_TIMEOUT_MS // 2, transaction_ms=CUT_TIMEOUT_MS)
+    with existing_database(admin.config) as dsn:
+        if not is_urgent:
+            wait_until_archived(admin, dsn, ARCHIVE_TIMEOUT_S)
+        write_step(dsn, directory, last_position(directory), force=True, label=label, bounds=bounds)
+
+
+def mark_replaced(config: ClusterConfig, cluster_id: str, time: float) -> None:
+    """Record that a restore has replaced this game data, whose backups then expire with its successor's."""
+    with acting_as(Locations(config).owner):
+        BackupDirectory.of(config, cluster_id).write_mark(_position(time), RESTORE)
+
+
+def _position(time: float) -> int:
+    return ceil(time * 1000)

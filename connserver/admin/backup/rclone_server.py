@@ -1,0 +1,122 @@
+"""Uploads single files through one lasting rclone process.
+
+Starting rclone every ten seconds would cost more CPU time than the rest of a continuous backup, and a login
+for each file, which some services limit or bill. The process listens on a loopback port, and needs a random
+password, which other accounts cannot see because it is passed in the environment.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import secrets
+import subprocess
+import threading
+from collections import deque
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import IO, Final
+
+from connserver.admin.backup.remote_copy import NOT_INSTALLED, RemoteCopy, rclone_error
+from connserver.errors import ClusterError
+from connserver.storage.account import death_signal_program
+
+HOST: Final = "127.0.0.1"
+USER: Final = "connserver"
+ONE_REQUEST: Final = ("--no-check-dest", "--s3-no-check-bucket")
+"""An upload is then a single PUT, whose checksum the bucket verifies."""
+TIMEOUT_S: Final = 3_600.0
+"""For a large file on a slow line. rclone gives up much earlier on a silent one."""
+_ADDRESS: Final = re.compile(r"Serving remote control on .*127\.0\.0\.1:(\d+)")
+
+
+class RcloneServer:
+    """Starts rclone when it is needed. Not thread-safe."""
+
+    def __init__(self, remote: RemoteCopy) -> None:
+        self._remote = remote
+        self._process: subprocess.Popen[str] | None = None
+        self._port = 0
+        self._password = ""
+
+    def upload(self, name: str, directory: Path) -> None:
+        """Copy a new file of a directory. Raises ClusterError."""
+        if self._process is None or self._process.poll() is not None:
+            self._start()
+        request = {
+            "srcFs": str(directory),
+            "srcRemote": name,
+            "dstFs": self._remote.location,
+            "dstRemote": name,
+        }
+        if problem := self._call("operations/copyfile", request):
+            self.close()  # the next process reads the configuration again, which may have been corrected
+            raise rclone_error("copy", problem)
+
+    def close(self) -> None:
+        """End the process, if it runs."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+            self._process = None
+
+    def _start(self) -> None:
+        self._password = secrets.token_urlsafe()
+        command = self._remote.command("rcd", f"--rc-addr={HOST}:0", "--timeout=20s", *ONE_REQUEST)
+        if setpriv := death_signal_program():
+            command = [setpriv, "--pdeathsig=KILL", "--", *command]
+        try:
+            self._process = subprocess.Popen(
+                command,
+                env={**_without_log_options(), "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": self._password},
+                cwd=self._remote.working_directory,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                encoding="utf-8",
+                errors="replace",
+            )
+        except FileNotFoundError:
+            raise ClusterError(NOT_INSTALLED) from None
+        log = self._process.stderr
+        assert log is not None
+        line = ""
+        for line in log:
+            if address := _ADDRESS.search(line):
+                self._port = int(address[1])
+                threading.Thread(target=_discard, args=(log,), daemon=True).start()
+                return
+        log.close()
+        self.close()
+        raise rclone_error("rcd", line)
+
+    def _call(self, method: str, request: dict[str, str]) -> str:
+        """Return the error, or ""."""
+        credentials = base64.b64encode(f"{USER}:{self._password}".encode()).decode()
+        headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/json"}
+        # Without a group, rclone would keep statistics for each request.
+        body = json.dumps({**request, "_group": USER}).encode()
+        try:
+            with closing(HTTPConnection(HOST, self._port, timeout=TIMEOUT_S)) as connection:
+                connection.request("POST", f"/{method}", body, headers)
+                response = connection.getresponse()
+                if response.status == HTTPStatus.OK:
+                    return ""
+                return str(json.load(response).get("error") or response.status)
+        except (OSError, HTTPException, ValueError) as error:
+            return repr(error)
+
+
+def _without_log_options() -> dict[str, str]:
+    """The environment without what would hide the log line with the port, or change the server."""
+    prefixes = ("RCLONE_LOG", "RCLONE_QUIET", "RCLONE_SYSLOG", "RCLONE_RC", "JOURNAL_STREAM", "NOTIFY_SOCKET")
+    return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
+
+
+def _discard(log: IO[str]) -> None:
+    with log:
+        deque(log, maxlen=0)
