@@ -47,9 +47,9 @@ CREATE TABLE IF NOT EXISTS connserver_cuts (
 APPEND: Final = "INSERT INTO connserver_changes VALUES (%b::bigint[])"
 APPEND_ROUNDS: Final = "INSERT INTO connserver_changes SELECT array_agg(oid) FROM newer WHERE round <= %s"
 READ_ARCHIVE: Final = """
-SELECT id, round = 0 OR complete >= greatest(1, exact),
-    CASE WHEN round > 0 AND changed > complete THEN extract(epoch FROM now() - complete_at)
-        ELSE 0 END::float8,
+SELECT id, round = 0 OR complete >= exact,
+    CASE WHEN round > 0 AND changed > complete
+        THEN extract(epoch FROM now() - coalesce(complete_at, round_at)) ELSE 0 END::float8,
     ceil(extract(epoch FROM clock_timestamp()) * 1000)::bigint
 FROM cluster, (SELECT max(exact) AS exact, max(changed) AS changed FROM partition_groups) AS groups
 """

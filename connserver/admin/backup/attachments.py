@@ -43,6 +43,8 @@ FOR_VERSION: Final = "  # for the stored plugin version "
 """In REQUIREMENTS, stands between a library that the game has dropped and a digest."""
 ORIGIN: Final = "origin.json"
 TIME_FORMAT: Final = "%Y-%m-%dT%H:%M:%SZ"
+ZIP_WRITE: Final = "w"
+"""This mode is binary in a ZIP archive."""
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 1 << 20
@@ -122,7 +124,7 @@ def copy_attachments(backup: Path, stream: IO[bytes], as_of: float) -> None:
         archive.writestr(ORIGIN, msgspec.json.encode(origin))
         for entry in source.infolist():
             if entry.filename != ORIGIN:
-                with source.open(entry) as content, archive.open(copy(entry), "w") as target:
+                with source.open(entry) as content, archive.open(copy(entry), ZIP_WRITE) as target:
                     shutil.copyfileobj(content, target, CHUNK_BYTES)
 
 

@@ -7,6 +7,7 @@ Names say all that a restore must know to choose its files, so a listing is the 
     GAME-ID.d/CHAIN-FIRST-LAST.merged             the steps of up to an hour, as one increment
     GAME-ID.d/CHAIN-FIRST-LAST-TIME-NODE.base     that full backup was written between these two cuts
     GAME-ID.d/POSITION-LABEL.mark                 a restore point
+    GAME-ID.d/continuous                          says that the remote gets increments
 
 `ID` is the beginning of the cluster ID. `connserver.storage.change_log` explains chains and positions.
 """
@@ -22,6 +23,7 @@ from typing import Final
 TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 ID_CHARS: Final = 8
 FOLDER_SUFFIX: Final = ".d"
+CONTINUOUS_FILE: Final = "continuous"
 RESTORE: Final = "restore"
 """The label of the mark at which a restore replaced the game data."""
 MAX_LABEL_CHARS: Final = 80

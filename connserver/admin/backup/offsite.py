@@ -12,6 +12,8 @@ import threading
 from collections import deque
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from connserver import telemetry
@@ -20,7 +22,7 @@ from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.full_backups import FullBackups
 from connserver.admin.backup.housekeeping import discard_increment, share_of_hour
 from connserver.admin.backup.integrity import verify_increment
-from connserver.admin.backup.names import Full, Increment, parse_name
+from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, parse_name
 from connserver.admin.backup.rclone_server import RcloneServer
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.retention import DAY_HOURS, HOUR_S, expired
@@ -43,7 +45,7 @@ class OffsiteCopy:
 
     def __init__(self, config: ClusterConfig, directory: BackupDirectory, fulls: FullBackups) -> None:
         self.is_uploader = True
-        self.is_continuous = wants_increments(config.backup, Catalog([]))
+        self.is_continuous = wants_increments(config.backup, [], config.cluster.name)
         self.newest: tuple[float, Position | None] = 0.0, None
         self._config = config.backup
         self._directory = directory
@@ -86,8 +88,10 @@ class OffsiteCopy:
         if now // HOUR_S != self._listed_at // HOUR_S:
             self._list(now)
         self._choose_uploader(now)
-        # On a new remote, the first upload must come from here, because it may have to create the bucket.
-        self._is_streaming = self.is_uploader and self.is_continuous and bool(self._copies)
+        is_streaming = self.is_uploader and self.is_continuous
+        if is_streaming:
+            self._declare_continuous()
+        self._is_streaming = is_streaming
         if not self.is_uploader:
             return
         has_new_full = self._upload_missing(now)
@@ -110,11 +114,23 @@ class OffsiteCopy:
             self._list(now)
         self.is_uploader = is_uploader
 
+    def _declare_continuous(self) -> None:
+        """Precedes all other uploads, or a new remote would look like one that gets only full backups."""
+        name = f"{self._directory.series.folder}/{CONTINUOUS_FILE}"
+        if name in self._copies:
+            return
+        with TemporaryDirectory() as folder:
+            file = Path(folder, name)
+            file.parent.mkdir()
+            file.write_bytes(b"This remote gets continuous backups; see copy_mode in cluster.toml.\n")
+            self._remote.upload([name], Path(folder))
+        self._add_copies([name])
+
     def _list(self, now: float) -> None:
         with self._lock:
             known = set(self._copies)
         sizes = self._remote.list_sizes()
-        self.is_continuous = wants_increments(self._config, Catalog.of(sizes, self._directory.series.cluster))
+        self.is_continuous = wants_increments(self._config, sizes, self._directory.series.cluster)
         local = self._local_catalog()
         suspects = []
         for name in local.names & sizes.keys():
@@ -144,7 +160,6 @@ class OffsiteCopy:
                 log.info("backup.copied", file=full.name)
                 has_new_full = True
             self._add_copies(names)
-            self._is_streaming = self.is_continuous
         return has_new_full
 
     def _find_damage(self, now: float) -> bool:

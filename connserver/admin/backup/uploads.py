@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Collection
+
 from connserver.admin.backup.catalog import Catalog, uncovered
-from connserver.admin.backup.names import RESTORE, Full
+from connserver.admin.backup.names import CONTINUOUS_FILE, FOLDER_SUFFIX, RESTORE, Full
 from connserver.admin.backup.retention import expired
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S, last_scheduled_time
 from connserver.config import BackupConfig
 
 
-def wants_increments(config: BackupConfig, remote: Catalog) -> bool:
+def wants_increments(config: BackupConfig, remote: Collection[str], cluster: str) -> bool:
     """Whether the remote gets every step. Requests can cost money, so one that is in use must be opted in."""
     if not config.continuous:
         return False
     if config.copy_mode != "auto":
         return config.copy_mode == "continuous"
-    return bool(remote.increments) or not remote.fulls
+    marker = re.compile(rf"{re.escape(cluster)}-\w+{re.escape(FOLDER_SUFFIX)}/{CONTINUOUS_FILE}")
+    return any(map(marker.fullmatch, remote)) or not Catalog.of(remote, cluster).fulls
 
 
 def plan_uploads(
@@ -37,7 +41,6 @@ def plan_uploads(
         history = [base.name for base in local.bases if base.full in available]
         history += [mark.name for mark in local.marks]
         history += _missing_increments(local, remote)
-        # Increments go first: a remote with only a full backup would count as one that wants no others.
         batches = [[*route, *replaced], [full], *([name] for name in fulls), history]
     else:
         batches = [replaced, *([name] for name in fulls)]
