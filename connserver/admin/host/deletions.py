@@ -116,7 +116,7 @@ def _stored_fields(connection: BoundedConnection, kind: str) -> Iterator[dict[st
 
 
 def _is_too_frequent(old: BackupConfig, new: BackupConfig) -> bool:
-    reach_hours = max(new.keep * new.every_hours, 24 * min(new.keep, 7))
+    reach_hours = max(new.keep * new.every_hours, 24 * new.retained_days)
     return new.every_hours < old.every_hours and reach_hours < old.keep * old.every_hours
 
 
@@ -157,6 +157,16 @@ RETENTIONS: Final = (
         setting="backup.keep",
         effect="deletes the oldest backups, also at `copy_to`",
         shortens=lambda old, new: new.keep < old.keep,
+    ),
+    Retention(
+        setting="backup.keep_days",
+        effect="deletes the oldest backups, also at `copy_to`",
+        shortens=lambda old, new: new.retained_days < old.retained_days,
+    ),
+    Retention(
+        setting="backup.keep_steps_hours",
+        effect="leaves only one moment per hour of older backups",
+        shortens=lambda old, new: new.keep_steps_hours < old.keep_steps_hours,
     ),
     Retention(
         setting="backup.every_hours",

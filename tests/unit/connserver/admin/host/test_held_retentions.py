@@ -39,6 +39,8 @@ def start(config: ClusterConfig) -> ClusterConfig:
         ("storage.sql_views", True),
         ("auth.session_max_age_s", 0),
         ("backup.keep", 30),
+        ("backup.keep_days", 30),
+        ("backup.keep_steps_hours", 100),
         ("backup.every_hours", 168),
     ],
 )
@@ -64,6 +66,8 @@ def test_a_confirmation_counts_once_and_only_for_its_values(tmp_path):
 @pytest.mark.parametrize(
     ("old", "new", "count"),
     [
+        ("", "backup.keep_days = 3", 1),
+        ("backup.keep_days = 3", "", 0),
         ("", "backup.keep = 3", 1),
         ("", "backup.every_hours = 1", 0),
         ("backup.keep = 30", "backup.keep = 30\nbackup.every_hours = 1", 1),
