@@ -94,8 +94,9 @@ SECTIONS: Final = {
     "Back up and recover": {
         "backup": (
             "connserver.cli.host.backup",
-            "Write or verify a backup. To restore one, use `up --from FILE`.",
+            "Write or verify a backup.",
         ),
+        "restore": ("connserver.cli.host.restore", "Return the game to an earlier moment, or undo that."),
         "recover": (
             "connserver.cli.recover",
             "Recover groups whose logs were lost on a majority of replicas.",
@@ -119,7 +120,6 @@ COMMANDS: Final = {name: module for section in SECTIONS.values() for name, (modu
 HIDDEN_COMMANDS: Final = {
     "call": "connserver.cli.game_data.calls",
     "dump": "connserver.cli.host.backup",
-    "restore": "connserver.cli.host.restore",
     "routes": "connserver.cli.status",
 }
 """Former command → its module; see `connserver.cli.vocabulary`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import click
 
 from connserver.cli.confirmation import confirm
+from connserver.cli.host.moments import moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import dry_run_option, yes_option
 
@@ -18,11 +20,13 @@ from connserver.cli.vocabulary import dry_run_option, yes_option
 @click.argument("further", nargs=-1, metavar="[USER@HOST]... [-- SSH OPTIONS]")
 @click.option(
     "--from",
-    "backup",
-    type=click.Path(dir_okay=False, exists=True, path_type=Path),
+    "source",
     metavar="BACKUP",
-    help="Restore the game data from this file, on a server that has none.",
+    callback=refuse_empty,
+    help="On a server without game data, restore a backup file, or a directory or rclone remote with "
+    "scheduled backups.",
 )
+@moment_options
 @click.option(
     "--force",
     is_flag=True,
@@ -41,7 +45,10 @@ def deploy_command(
     context: click.Context,
     destination: str,
     further: tuple[str, ...],
-    backup: Path | None,
+    source: str,
+    at: str,
+    before: str,
+    cluster_id: str,
     force: bool,
     allow_deletion: bool,
     allow_harm: bool,
@@ -67,19 +74,31 @@ def deploy_command(
       cs-cluster deploy root@play.example.com
       cs-cluster deploy root@203.0.113.1 root@203.0.113.2 root@203.0.113.3
       cs-cluster deploy admin@203.0.113.7 -- -i server.pem -p 2222
-      cs-cluster deploy root@play.example.com --from game.backup
+      cs-cluster deploy root@play.example.com --from offsite:my-bucket/game
     """
+    from connserver.admin.deploy.backup_source import backup_source
     from connserver.admin.deploy.execution import Execution
     from connserver.admin.deploy.machines import describe_deployment, plan_machines
     from connserver.admin.deploy.ssh import Server
+    from connserver.admin.restore.source import Selection
     from connserver.cli.offsite import ask_for_destination
     from connserver.config.differences import listed
     from connserver.config.load import load_for_other_host
 
     others = [*takewhile(lambda word: not word.startswith("-"), further)]
     servers = [Server(each, further[len(others) :]) for each in (destination, *others)]
-    config = load_for_other_host(Path(context.find_root().obj["cluster"] or "cluster.toml"))
-    with TerminalProgress() as progress:
+    cluster_file = Path(context.find_root().obj["cluster"] or "cluster.toml")
+    if not source and (at or before or cluster_id):
+        raise click.UsageError(
+            "--at, --before and --cluster-id need --from; to take a deployed game back, use `cs-cluster "
+            "restore`"
+        )
+    with TerminalProgress() as progress, ExitStack() as stack:
+        backup = None
+        if source:
+            selection = Selection(source, at, before, cluster_id)
+            backup = stack.enter_context(backup_source(selection, cluster_file, progress, dry_run=dry_run))
+        config = load_for_other_host(cluster_file)
         deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
         if not (yes or dry_run) and ask_for_destination(deployment):
             config = load_for_other_host(config.file)

@@ -23,6 +23,7 @@ __all__ = [
     "DamagedObject",
     "Masking",
     "StoredPlugin",
+    "imported_code",
     "plugin_versions",
     "read_fields",
     "running_plugins",
@@ -53,6 +54,18 @@ def running_plugins(images: Iterable[Image]) -> list[StoredPlugin]:
                 folder = PureWindowsPath(plugin.chosen.folder)  # accepts the separators of every system
                 plugins[plugin.name] = StoredPlugin(plugin.name, folder, files)
     return list(plugins.values())
+
+
+def imported_code(images: Iterable[Image]) -> list[Files]:
+    """Return the versions that workers import: those that run, and those that lend their migrations."""
+    store = Store()
+    store.load(images)
+    code = read_code(store)
+    digests = []
+    for _, fields in readable(store.images(PLUGIN_SET_KIND)):
+        for plugin in PluginSet.of(fields).plugins:
+            digests += [each.digest for each in (plugin.chosen, plugin.newer, *plugin.lenders) if each]
+    return [unpack(code[digest]) for digest in dict.fromkeys(digests) if digest in code]
 
 
 def plugin_versions(kind: str, fields: dict[str, Any]) -> dict[str, str]:

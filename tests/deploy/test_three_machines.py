@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,6 +16,8 @@ from tempfile import mkdtemp
 
 import pytest
 
+from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.repository import open_repository
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
@@ -115,13 +118,20 @@ class Fleet:
         status = json.loads(self.run(name, "cs-cluster status --json || true"))
         return {node["name"]: node["state"] for node in status["nodes"]}
 
-    def deploy(self, names: str, status: int = 0, interrupt_at: str | None = None, lose: str = "") -> str:
+    def deploy(
+        self,
+        names: str,
+        status: int = 0,
+        interrupt_at: str | None = None,
+        lose: str = "",
+        words: str = "deploy",
+    ) -> str:
         """At the output `interrupt_at`, destroy the machine `lose`, or else press Ctrl-C."""
         (hosts := self.folder / "hosts").write_text(
             "".join(f"{ADDRESSES[n]} game.test\n" for n in self.servers)
         )
         command = [*self.inside["laptop"], "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts]
-        command += [sys.executable, "-P", "-m", "connserver.cli", "deploy", "--yes"]
+        command += [sys.executable, "-P", "-m", "connserver.cli", *words.split(), "--yes"]
         command += [f"root@{name}" for name in names.split()]
         output, pipes = "", {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         with subprocess.Popen(command, cwd=self.game, text=True, **pipes) as process:
@@ -194,3 +204,83 @@ def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fl
     assert fleet.nodes("s2") == dict.fromkeys(("n2", "n3", "n4"), "alive") and fleet.versions == {"two"}
     (secret,) = json.loads(fleet.run("s2", "cs-cluster secret list --json"))["secrets"]
     assert (secret["name"], secret["problem"]) == ("PAY", "")
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(1_800)
+def test_three_machines_are_restored_together(fleet: Fleet) -> None:
+    def plugin_versions(*names: str) -> set[str]:
+        urls = [f"https://{ADDRESSES[name]}/version" for name in names]
+        return {*fleet.run("s1", shlex.join([sys.executable, "-c", FETCH, *urls])).split()}
+
+    (fleet.game / "cluster.toml").write_text(f"{SETTINGS}[backup]\nevery_hours = 24\n")
+    for name in ("s1", "s2", "s3"):
+        fleet.boot(name)
+    fleet.deploy("s1 s2 s3")
+    fleet.edit("typo")
+    fleet.deploy("s2 s3 s1")
+    locally = "cd /opt/*/game && cs-cluster restore --before deploy --yes 2>&1"
+    assert "USER@HOST" in fleet.run("s1", locally, status=1)
+    assert "that of n3" in fleet.deploy("s1 s2", status=1, words="restore --before deploy")
+    fleet.deploy("s3 s2 s1", words="restore --before deploy", interrupt_at="Stopping the game")
+    assert plugin_versions("s1", "s2", "s3") == {"one"}
+
+    login = (fleet.folder / "s3").read_text()
+    (fleet.folder / "s3").write_text(f'case "$*" in *resume) exit 255;; esac\n{login}')
+    assert "is restored, but" in fleet.deploy("s1 s2 s3", status=1, words="restore --before restore")
+    assert "is unfinished" in fleet.run("s3", "systemctl start connserver-vale 2>&1", status=1)
+    (fleet.folder / "s3").write_text(login)
+    assert "is now complete" in fleet.deploy("s1 s2 s3", words="restore --before restore")
+    assert plugin_versions("s1", "s2", "s3") == {"typo"}
+    fleet.edit("fixed")
+    fleet.deploy("s1 s2 s3")
+    assert fleet.versions == {"fixed"}
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(1_800)
+@pytest.mark.skipif(not shutil.which("rclone"), reason="needs rclone")
+def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) -> None:
+    def secrets(name: str) -> list[str]:
+        return [
+            each["name"] for each in json.loads(fleet.run(name, "cs-cluster secret list --json"))["secrets"]
+        ]
+
+    def offsite() -> Catalog:
+        return open_repository(str(bucket / "vale"), None).catalog()
+
+    (bucket := fleet.folder / "bucket").mkdir()
+    bucket.chmod(0o777)
+    (fleet.folder / "bin/rclone").symlink_to(shutil.which("rclone"))
+    (fleet.game / "rclone.secret").touch(0o600)
+    (fleet.game / "rclone.secret").write_text(f"[offsite]\ntype = alias\nremote = {bucket}\n")
+    backups = '[backup]\nevery_hours = 24\ncopy_to = "offsite:vale"\nrclone_config_file = "rclone.secret"\n'
+    (fleet.game / "cluster.toml").write_text(SETTINGS + backups)
+    fleet.boot("s1")
+    fleet.deploy("s1")
+    fleet.run("s1", "echo sesame-sesame | cs-cluster secret set EARLY")
+    fleet.deploy("s1")
+    fleet.run("s1", f"echo sesame-sesame | cs-cluster secret set LATE && cs-cluster backup {fleet.game}/late")
+
+    fleet.deploy("s1", status=130, words="restore --before deploy", interrupt_at="Stopping the game")
+    wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 2, 60)
+    assert secrets("s1") == ["EARLY"]
+    fleet.deploy("s1", words="restore --from late")
+    assert secrets("s1") == ["EARLY", "LATE"]
+    assert not fleet.run("s1", "find /var/lib/connserver -mindepth 2 -user root")
+    wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 3, 60)
+
+    fleet.destroy("s1")
+    fleet.boot("s2")
+    assert "server downloads" in fleet.deploy("s2", words="deploy --from offsite:vale --before deploy")
+    assert secrets("s2") == ["EARLY"]
+    wait_for("a backup of the new server", lambda: len(offsite().cluster_ids) == 4, 60)
+
+    fleet.destroy("s2")
+    fleet.boot("s3")
+    (fleet.game / "cluster.toml").unlink()
+    for name in ("plugin", "web"):
+        shutil.rmtree(fleet.game / name)
+    fleet.deploy("s3", words="deploy --from offsite:vale")
+    assert secrets("s3") == ["EARLY"] and fleet.versions == {"one"}
+    assert not [*fleet.game.rglob("*.backup")]

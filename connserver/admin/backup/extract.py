@@ -181,7 +181,7 @@ def _write_folders(
     plugins: Mapping[Path, StoredPlugin], web: Path, attachments: Attachments | None, progress: Progress
 ) -> list[Path]:
     writers: list[tuple[Path, str, Callable[[Path], None]]] = [
-        (folder, f"plugin {plugin.name}", partial(_write_files, plugin.files.items()))
+        (folder, f"plugin {plugin.name}", partial(write_files, plugin.files.items()))
         for folder, plugin in plugins.items()
     ]
     if attachments is not None and attachments.web_files:
@@ -196,7 +196,8 @@ def _write_folders(
     return written
 
 
-def _write_files(files: Iterable[tuple[str, bytes]], folder: Path) -> None:
+def write_files(files: Iterable[tuple[str, bytes]], folder: Path) -> None:
+    """Write a plugin's files into a new directory."""
     for name, content in files:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         with (folder / name).open("xb") as file:  # two names can differ only in case

@@ -12,6 +12,7 @@ from connserver.errors import ClusterError
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 
 if TYPE_CHECKING:
+    from connserver.protocol.ids import Groups
     from connserver.storage.backup_file import BackupFile
 
 DAY_MS: Final = 86_400_000
@@ -39,6 +40,10 @@ READ_LAST: Final = (
     "SELECT max(era), max(archived_op %% %s), max(round), max(updated_at), "
     "(SELECT partition_groups FROM cluster) FROM partition_groups"
 )
+ENTER_GROUP: Final = """
+INSERT INTO partition_groups (group_id, era, view, archived_op, first_partition, last_partition)
+VALUES (%s, %s, 0, %s, %s, %s)
+"""
 BECOME: Final = """
 UPDATE cluster SET id = %s, name = %s, partition_groups = %s, round = %s, complete = %s, round_at = now(),
     complete_at = %s
@@ -70,16 +75,36 @@ def load_as(
     groups: int,
     cluster_id: str,
     on_progress: Callable[[int], None],
+    replaces: str | None = None,
+    layout: Groups | None = None,
 ) -> None:
-    """Load a backup into an empty database, as the game data of a new cluster. Idempotent."""
+    """Load a backup as the game data of a new cluster. Idempotent.
+
+    The database must be empty, or belong to the cluster `replaces`. `layout` is the result of splitting the
+    initial `groups`.
+    """
+    from connserver.storage.ownership import drop_tables
+
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         owner = _owner(connection, dsn)
-        if owner == cluster_id:
+        if owner is not None and owner == replaces:
+            drop_tables(connection)
+        elif owner == cluster_id:
             return
-        if owner is not None:
+        elif owner is not None:
             raise _has_world(dsn)
         backup.load(connection, on_progress)
-        _become(connection, dsn, name=name, groups=groups, cluster_id=cluster_id)
+        _become(connection, dsn, name=name, groups=groups, cluster_id=cluster_id, layout=layout)
+
+
+def database_owner(dsn: str) -> str | None:
+    """Like `_owner`, but changes nothing. It waits for a load whose client has died while it commits."""
+    with (
+        connect(dsn, "restore", BOUNDS) as connection,
+        storage_errors(dsn),
+        connection.transaction(force_rollback=True),
+    ):
+        return _owner(connection, dsn)
 
 
 def _owner(connection: BoundedConnection, dsn: str) -> str | None:
@@ -110,10 +135,17 @@ def _has_world(dsn: str) -> ClusterError:
     )
 
 
-def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, cluster_id: str) -> None:
+def _become(
+    connection: BoundedConnection,
+    dsn: str,
+    *,
+    name: str,
+    groups: int,
+    cluster_id: str,
+    layout: Groups | None = None,
+) -> None:
     """Assign the loaded game data to another cluster, with all groups consistent as of one point in time."""
     from connserver.protocol.ids import even_groups, split_base_op
-    from connserver.storage.schema import enter_groups
     from connserver.storage.world import discard_newer, read_world
     from partition.interface.archive import merge_rounds, regroup
 
@@ -126,11 +158,14 @@ def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, 
         moment = f"{world.complete_at} UTC"
     else:
         merge_rounds(connection, last_round)
-    current_round = last_round + 2 if groups > 1 else 0  # the previous round is complete
-    regroup(connection, initial_groups, even_groups(groups), current_round)
+    layout = layout or even_groups(groups)
+    current_round = last_round + 2 if len(layout) > 1 else 0  # the previous round is complete
+    regroup(connection, initial_groups, layout, current_round, is_split=len(layout) > groups)
     history_start = connection.execute(READ_HISTORY_START).fetchone()
     connection.execute("DELETE FROM partition_groups")
-    enter_groups(connection, groups, era=era + 1, op=op + 1)
+    for group in layout:
+        base_op = split_base_op(group) if group >= groups else 0
+        connection.execute(ENTER_GROUP, (group, era + 1, base_op + op + 1, *layout.partitions(group)))
     if history_start is not None:
         _continue_history(connection, history_start[0])
     connection.execute(BECOME, (cluster_id, name, groups, current_round, max(0, current_round - 1), moment))

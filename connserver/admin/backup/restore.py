@@ -1,4 +1,4 @@
-"""Restores a backup: unchanged (`cs-cluster restore`), or as the game data of a new cluster (`up --from`).
+"""Restores a backup: unchanged (`restore FILE`), or as the game data of a new cluster (`up --from`).
 
 `up --from` has four steps:
 
@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -33,6 +33,7 @@ from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
+from connserver.supervisor.interface.task_file import is_task_running
 from connserver.util.files import replace_file
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ def restore_backup(
     backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
     with database_of_stopped(config, locations) as dsn, _restore_task(locations, file, steps=1):
         load_as_it_is(dsn, backup)
-        _remember_origin(config, file)
+        remember_origin(config, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
         return RestoredBackup(config.cluster.name, str(file), database_problem(config, dsn).fault)
@@ -119,9 +120,13 @@ def load_new_world(
     file: Path,
     show: Callable[[str], None] = ignore,
     warn: Callable[[str], None] = ignore,
+    *,
+    selection: str = "",
+    on_loaded: Callable[[ClusterConfig], None] = ignore,
 ) -> bool:
     """Perform steps 1 to 3 of `up --from`. Return False if an earlier run has already completed them.
 
+    If `file` was assembled, `selection` has the command's words for it. `on_loaded` follows step 2.
     Raises ClusterError or StorageError, and changes nothing, if the backup cannot be loaded.
     """
     from connserver.admin.backup.loading import load_as
@@ -132,21 +137,14 @@ def load_new_world(
     name, groups, file = config.cluster.name, config.cluster.partition_groups, file.absolute()
     folder = config.local.state_dir / name
     cluster_id, marked_file = read_marker(folder)
-    if is_placed(folder):
-        if marked_file is None:
-            raise ClusterError(
-                f"the cluster {name!r} already has game data, in {folder}: start it without --from, or set a "
-                f"different `name` in {config.file}"
-            )
-        if marked_file != file:
-            raise ClusterError(
-                f"the cluster {name!r} is being restored from {marked_file}: continue with `cs-cluster up`, "
-                "or delete it with `cs-cluster reset`"
-            )
+    source = Path(selection) if selection else file
+    if is_loaded(config, source):
         return False
     locations = Locations(config)
     backup = open_backup(file, locations.storage_dir, name, show)
-    if marked_file != file:
+    # The same words can select another moment now, so what an interrupted attempt has loaded is replaced.
+    is_reloaded = bool(selection and marked_file)
+    if marked_file != source and not is_reloaded:
         cluster_id = new_cluster_id(secrets.randbits(64))
     with database_of_stopped(config, locations) as dsn, _restore_task(locations, file) as task:
 
@@ -156,7 +154,7 @@ def load_new_world(
 
         marker = locations.cluster_dir / MARKER_FILE
         previous_marker = marker.read_text("utf-8", "surrogateescape") if marked_file else ""
-        replace_file(marker, f"{cluster_id}\n{file}")
+        replace_file(marker, f"{cluster_id}\n{source}")
         try:
             load_as(
                 dsn,
@@ -165,6 +163,7 @@ def load_new_world(
                 groups=groups,
                 cluster_id=cluster_id,
                 on_progress=report,
+                replaces=cluster_id if is_reloaded else None,
             )
         except BaseException:
             if previous_marker:  # it has the id of game data that may be loaded already
@@ -174,9 +173,16 @@ def load_new_world(
             raise
         finally:
             show("")
-        _remember_origin(config, file)
+        remember_origin(config, file)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
+    on_loaded(config)
+    stored_groups = sum(1 for table in backup.tables(["partition_groups"]) for _ in table.rows)
+    if groups == backup.groups < stored_groups:
+        warn(
+            f"Note: the game had been split into {stored_groups} groups, and continues with {groups}; "
+            "`cs-cluster group split` adds more."
+        )
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
     for node in config.host_nodes:
         with closing(NodeFolder(locations.node_dir(node.name))) as node_folder:
@@ -185,7 +191,28 @@ def load_new_world(
     return True
 
 
-def _remember_origin(config: ClusterConfig, file: Path) -> None:
+def is_loaded(config: ClusterConfig, source: Path) -> bool:
+    """Whether `up --from` has completed step 3 for this source. Raises ClusterError for other game data."""
+    name = config.cluster.name
+    folder = config.local.state_dir / name
+    if not is_placed(folder):
+        return False
+    _, marked = read_marker(folder)
+    if marked is None:
+        raise ClusterError(
+            f"the cluster {name!r} already has game data, in {folder}: replace it with `cs-cluster restore "
+            f"--from {source}`, start it without --from, or set a different `name` in {config.file}"
+        )
+    if marked != source:
+        raise ClusterError(
+            f"the cluster {name!r} is being restored from {marked}: continue with `cs-cluster up`, or "
+            f"replace it with `cs-cluster restore --from {source}`"
+        )
+    return True
+
+
+def remember_origin(config: ClusterConfig, file: Path) -> None:
+    """Record whether restored game data makes this machine a copy."""
     origin = None
     with suppress(ClusterError):  # the game data can be restored despite damaged attachments
         origin = read_origin(file)
@@ -234,8 +261,10 @@ async def _start_groups(config: ClusterConfig, file: Path) -> None:
     from connserver.config import Locations
 
     locations = Locations(config)
-    with _restore_task(locations, file) as task:
-        task.step(2, "starting the groups, which needs a majority of their nodes")
+    with ExitStack() as stack:
+        if not is_task_running(locations.cluster_dir):  # otherwise `cs-cluster restore` reports this step
+            task = stack.enter_context(_restore_task(locations, file))
+            task.step(2, "starting the groups, which needs a majority of their nodes")
         while not await asyncio.to_thread(_try_start_groups, config, locations):
             await asyncio.sleep(POLL_INTERVAL_S)
         system.remove_file(locations.cluster_dir / MARKER_FILE)

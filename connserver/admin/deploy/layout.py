@@ -25,7 +25,8 @@ UPGRADE_BACKUP: Final = "before-upgrade.backup"
 SETTINGS: Final = "cluster.toml"
 MANIFEST: Final = "manifest.json"
 BACKUP: Final = "restore.backup"
-"""Entries of an upload, which also has a GAME."""
+SOURCE_ID: Final = "source-id"
+"""Entries of an upload, which also has a GAME. SOURCE_ID has the cluster id of an assembled BACKUP."""
 
 REPLY_MARKER: Final = "connserver-reply:"
 TAKEN_OVER: Final = "another deployment has taken over; deploy again when it has ended"
@@ -53,6 +54,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine gets the game from its cluster, and only the environment from this upload.
     * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
+    * `selection`: the fields of the `Selection` among scheduled backups that is restored, if any.
     """
 
     files: dict[str, str]
@@ -61,6 +63,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     allow_harm: bool = False
     is_joining: bool = False
     drops_nodes: bool = False
+    selection: tuple[str, ...] = ()
 
 
 class Record(Struct, frozen=True):

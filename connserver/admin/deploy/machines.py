@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Final
 
+from connserver.admin.deploy.backup_source import BackupSource
 from connserver.admin.deploy.domain import Domain
 from connserver.admin.deploy.network import Network, candidate_hosts, choose_network, probe
 from connserver.admin.deploy.plan import Plan, Release, describe_plan, plan_machine, read_release
@@ -39,7 +39,7 @@ class Deployment:
 def plan_machines(
     config: ClusterConfig,
     servers: Sequence[Server],
-    backup: Path | None,
+    backup: BackupSource | None,
     *,
     force: bool,
     show: Callable[[str], None],

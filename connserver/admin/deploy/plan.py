@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from connserver import __version__
-from connserver.admin.backup.origin import describe_backup
+from connserver.admin.deploy.backup_source import BackupSource, ScheduledBackup, describe_source
 from connserver.admin.deploy.cluster_settings import settings_digest, with_one_node
 from connserver.admin.deploy.game_files import GameFiles, game_files
 from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, digest_of
@@ -51,7 +51,7 @@ class Plan:
     * `secrets`: the ones that the server lacks. The cluster secret may have to be created first.
     * `environment`: names the Python environment with this ConnServer and the game's libraries.
     * `connserver`: the files of ConnServer if that environment must be built, else empty.
-    * `backup`: the file to restore.
+    * `backup`: what to restore.
     * `groups`: the number of partition groups.
     * `changes_settings`: whether the developer's part of cluster.toml differs from the server's.
     * `is_joining`: the machine gets only its environment, and the game from the cluster.
@@ -66,7 +66,7 @@ class Plan:
     secrets: dict[str, Path]
     environment: str
     connserver: dict[str, bytes]
-    backup: Path | None
+    backup: BackupSource | None
     groups: int
     changes_settings: bool
     is_joining: bool
@@ -79,7 +79,8 @@ class Plan:
     @property
     def packages(self) -> list[str]:
         """The system's packages that the game needs."""
-        optional = {"rclone": self.config.backup.copy_to, "g++": self.files.compiled}
+        downloads = isinstance(self.backup, ScheduledBackup) and self.backup.file is None
+        optional = {"rclone": self.config.backup.copy_to or downloads, "g++": self.files.compiled}
         return [*PACKAGES, *(name for name, is_needed in optional.items() if is_needed)]
 
     @property
@@ -106,7 +107,12 @@ def read_release(config: ClusterConfig, show: Callable[[str], None]) -> Release:
 
 
 def plan_machine(
-    release: Release, found: Survey, backup: Path | None = None, *, force: bool, is_joining: bool = False
+    release: Release,
+    found: Survey,
+    backup: BackupSource | None = None,
+    *,
+    force: bool,
+    is_joining: bool = False,
 ) -> Plan:
     """Raises ClusterError if the game cannot be deployed there. `force` discards edits on the server."""
     config, files, digests = release.config, release.files, release.digests
@@ -145,7 +151,7 @@ def _has_dropped_nodes(release: Release, server: Survey) -> bool:
     return False
 
 
-def _refuse_conflicts(release: Release, server: Survey, backup: Path | None) -> None:
+def _refuse_conflicts(release: Release, server: Survey, backup: BackupSource | None) -> None:
     from connserver.storage.backup_file import has_signature
 
     config = release.config
@@ -159,12 +165,12 @@ def _refuse_conflicts(release: Release, server: Survey, backup: Path | None) -> 
     has_own_settings = "local.toml" in server.files or server.cluster.is_networked or has_hosts
     if not has_own_settings and (faults := [each.message for each in setting_faults(config)]):
         raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
-    if backup is not None and not has_signature(backup):
+    if isinstance(backup, Path) and not has_signature(backup):
         raise ClusterError(f"{backup} is not a backup; name a file that `cs-cluster backup` has written")
     if backup is not None and server.has_data and server.command:
         raise ClusterError(
             f"the server already has game data of {config.cluster.name}, which `deploy` never replaces; "
-            'deploy without --from, or see "Restore a backup" in the manual'
+            "deploy without --from, or use `cs-cluster restore USER@HOST --from BACKUP`"
         )
 
 
@@ -235,7 +241,7 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     yield from _describe_secrets(plan)
     yield "Run `check --production`."
     if plan.backup is not None:
-        yield f"Restore the game data in {plan.backup}. {describe_backup(plan.backup)}".rstrip()
+        yield describe_source(plan.backup)
     if is_first:
         data = ", with the game data that is already there" if plan.server.has_data else ""
         data = data or ("" if plan.backup else ", as a new game without data")

@@ -17,14 +17,17 @@ from secrets import token_hex
 from typing import IO, Final
 
 import msgspec
+from msgspec.structs import astuple
 
 from connserver.admin.cluster_secret import generate_secret
+from connserver.admin.deploy.backup_source import ScheduledBackup
 from connserver.admin.deploy.layout import (
     BACKUP,
     GAME,
     LOG,
     MANIFEST,
     REPLY_MARKER,
+    SOURCE_ID,
     UPLOADS,
     Manifest,
     Reply,
@@ -72,7 +75,7 @@ class Prepared:
             stream.write(input)
 
         words = ["sh", f"{self.upload}/install.sh", stage, self.plan.environment, *arguments]
-        return _run_stage(self.server, words, lambda line: self.progress.say(prefix + line), send)
+        return run_stage(self.server, words, lambda line: self.progress.say(prefix + line), send)
 
     def discard(self) -> None:
         """Delete the upload. If that fails, a later deployment does it."""
@@ -93,7 +96,7 @@ def prepare(
     if any("git+" in line for line in requirements_of(plan.config).lines):
         words.append("git")
     try:
-        facts = _run_stage(server, words, progress.say, partial(_send, entries, progress))
+        facts = run_stage(server, words, progress.say, partial(_send, entries, progress))
     except ClusterError as error:
         raise type(error)(f"{error}. Nothing that runs was changed") from None
     return Prepared(plan, server, progress, upload, msgspec.json.decode(facts, type=Facts | None))
@@ -139,7 +142,11 @@ def activate(prepared: Sequence[Prepared], progress: Progress) -> bool:
 def _update_several(prepared: Sequence[Prepared], progress: Progress) -> bool:
     machines = _RemoteMachines(prepared)
     try:
-        carry_out(decide(_facts(prepared)), machines, progress.say)
+        facts = _facts(prepared)
+        steps = decide(facts)
+        if running := [machine for machine, each in enumerate(facts) if each.is_running]:
+            machines.run(running[0], "mark")
+        carry_out(steps, machines, progress.say)
     except ClusterError:
         machines.discard()
         raise
@@ -193,10 +200,15 @@ class _RemoteMachines:
             raise type(error)(f"{prefix}{error}") from None
 
 
-def _run_stage(
-    server: Server, words: Sequence[str], say: Callable[[str], None], send: Callable[[IO[bytes]], None]
+def run_stage(
+    server: Server,
+    words: Sequence[str],
+    say: Callable[[str], None],
+    send: Callable[[IO[bytes]], None],
+    no_reply: str = "",
 ) -> str:
-    reply = Reply(error=f"the deployment has failed on {server.destination}; see above")
+    """Return the result in a command's `Reply`. Raises ClusterError with its error, or with `no_reply`."""
+    reply = Reply(error=no_reply or f"the deployment has failed on {server.destination}; see above")
 
     def receive(line: str) -> None:
         nonlocal reply
@@ -221,6 +233,7 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         allow_harm=allow_harm,
         is_joining=plan.is_joining,
         drops_nodes=plan.drops_nodes,
+        selection=astuple(plan.backup.selection) if isinstance(plan.backup, ScheduledBackup) else (),
     )
     yield MANIFEST, msgspec.json.encode(manifest), PUBLIC
     yield "install.sh", script("install.sh").encode(), PUBLIC
@@ -229,11 +242,14 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
     if plan.connserver:
         yield WHEEL_NAME, build_wheel(plan.connserver), PUBLIC
         yield from ((name, content, PUBLIC) for name, content in lock_files().items())
-    if plan.backup is not None:
+    if isinstance(plan.backup, Path):
         yield BACKUP, plan.backup, PRIVATE
+    elif plan.backup is not None and plan.backup.file is not None:
+        yield BACKUP, plan.backup.file, PRIVATE
+        yield SOURCE_ID, plan.backup.source_id.encode(), PRIVATE
 
 
-class _Metered:
+class Metered:
     """Reads the files of an archive, and shows how much has been read."""
 
     def __init__(self, total: int, progress: Progress) -> None:
@@ -243,6 +259,7 @@ class _Metered:
         self._shown_at = 0.0
 
     def read(self, size: int = -1) -> bytes:
+        """Read from `source`."""
         data = self.source.read(size)
         self._done += len(data)
         if (now := time.monotonic()) - self._shown_at >= 0.2 and self._done > 1 << 20:
@@ -257,7 +274,7 @@ def _send(entries: list[Entry], progress: Progress, stream: IO[bytes]) -> None:
             len(content) if isinstance(content, bytes) else content.stat().st_size
             for _, content, _ in entries
         ]
-        meter = _Metered(sum(sizes), progress)
+        meter = Metered(sum(sizes), progress)
         with (
             gzip.GzipFile("", "wb", 1, stream) as compressed,
             tarfile.open(fileobj=compressed, mode="w|") as archive,

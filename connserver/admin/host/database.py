@@ -32,12 +32,18 @@ def is_shared(config: ClusterConfig) -> bool:
 
 
 @contextmanager
-def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator[str]:
-    """Lock a stopped cluster and yield its DSN. The embedded PostgreSQL runs until the block ends."""
+def database_of_stopped(
+    config: ClusterConfig, locations: Locations, *, may_be_new: bool = False
+) -> Iterator[str]:
+    """Lock a stopped cluster and yield its DSN. The embedded PostgreSQL runs until the block ends.
+
+    With `may_be_new`, the caller knows that this machine has the archive, even if it has no database.
+    """
     from connserver.storage.embedded import EmbeddedPostgres
     from connserver.storage.lock import StateLock
 
-    _require_holder(config)
+    if not may_be_new:
+        _require_holder(config)
     folder, owner, dsn, stack = locations.cluster_dir, locations.owner, external_dsn(config), ExitStack()
     try:
         with acting_as(owner):

@@ -12,6 +12,7 @@ from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.tasks import cancel_task
 from connserver.admin.operations import Effect, ignore, operation
 from connserver.admin.polling import Clock, until
+from connserver.admin.restore.journal import is_restoring, refuse_during_restore
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.states import group_of_worker
@@ -46,6 +47,8 @@ def stop_host(admin: Admin, allow_harm: bool = False, *, say: Callable[[str], No
     """
     folder = admin.locations.cluster_dir
     lock = folder / LOCK_FILE
+    if is_restoring(admin.config):  # it would start the processes again
+        refuse_during_restore(admin.config)
     if not allow_harm and is_locked(lock):
         protect_last_copies(admin, say=say)
     # Opened at their current end, so that only this shutdown's lines are read.
@@ -84,7 +87,7 @@ def stop_supervisor(supervisor: psutil.Process, clock: Clock = time) -> None:
         raise ClusterError(
             f"the supervisor (pid {supervisor.pid}) belongs to another account; run this command as that user"
         ) from None
-    if until(clock, lambda: _has_exited(supervisor), SHUTDOWN_TIMEOUT_S, POLL_INTERVAL_S):
+    if until(clock, lambda: has_exited(supervisor), SHUTDOWN_TIMEOUT_S, POLL_INTERVAL_S):
         return
     raise ClusterError(
         f"the supervisor (pid {supervisor.pid}) has not stopped within {SHUTDOWN_TIMEOUT_S:g} s; "
@@ -92,7 +95,7 @@ def stop_supervisor(supervisor: psutil.Process, clock: Clock = time) -> None:
     )
 
 
-def _has_exited(process: psutil.Process) -> bool:
+def has_exited(process: psutil.Process) -> bool:
     """Whether the process has exited. A zombie counts as exited."""
     import psutil
 

@@ -14,20 +14,23 @@ from connserver.admin.backup.restore import read_marker
 from connserver.admin.host.database import is_running
 from connserver.admin.host.deletions import counting
 from connserver.admin.operations import ignore
+from connserver.admin.restore.journal import FOLDER as RESTORE_FOLDER
+from connserver.admin.restore.journal import is_restoring, refuse_during_restore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.load import SECRET_FILE
-from connserver.config.locations import CERTIFICATES
+from connserver.config.locations import BACKUPS, CERTIFICATES
 from connserver.config.secret_files import secret_files
 from connserver.errors import ClusterError, StorageError
 from connserver.storage.replacement import external_dsn
+from connserver.supervisor.interface.task_file import LOCK_FILE as TASK_LOCK
 from connserver.util.accounts import acting_as, owner_of
 from connserver.util.quantities import counted, megabytes
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
-WRITTEN_BEFORE_START: Final = frozenset({"storage", "log", "names", "run"})
-"""Folders that commands can fill before the first start has created the lock file."""
+WRITTEN_BEFORE_START: Final = frozenset({"storage", "log", "names", "run", RESTORE_FOLDER, TASK_LOCK})
+"""What commands can write before the first start has created the lock file."""
 
 
 class ResetResult(AdminRecord, omit_defaults=True):
@@ -48,6 +51,8 @@ def reset_world(
     audit entry, because the audit log is deleted too.
     """
     name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
+    if is_restoring(config):
+        refuse_during_restore(config)
     if is_running(config):
         raise ClusterError(f"{name} is running; stop it with `cs-cluster down` first")
     if not folder.is_dir():
@@ -72,9 +77,8 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collect
     if (folder / LOCK_FILE).exists():
         return
     folder = folder.resolve()
-    for path in _files(folder):
-        is_preserved = any(map(path.is_relative_to, preserved))
-        if not is_preserved and path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
+    for path in _files(folder, preserved):
+        if path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
             raise ClusterError(
                 f"no cluster has run in {folder}, and it contains {path.relative_to(folder)}. Nothing was "
                 "deleted: check --state-dir, or delete the directory yourself"
@@ -91,21 +95,24 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
         *astuple(config.local.secrets),
         folder / SECRET_FILE,
         folder / CERTIFICATES,  # authorities issue only a few certificates a week for one domain
+        folder / BACKUPS,
+        config.backup.directory,
         *(config.gateway.files, config.auth.secret_file),
         *secret_files(config),
     ]
     preserved = {path.resolve() for path in configured if path is not None and path.exists()}
-    for path in _files(folder):
+    for path in _files(folder, {*preserved, folder / RESTORE_FOLDER}):
         with suppress(StorageError):  # deleting reports a file that this user cannot access
             if has_signature(path):
                 preserved.add(path)
     return sorted(path for path in preserved if folder in path.parents)
 
 
-def _files(folder: Path) -> Iterator[Path]:
-    """The regular files below a folder, without following links."""
-    for parent, _, names in os.walk(folder):
-        paths = (Path(parent, name) for name in names)
+def _files(folder: Path, skipped: Collection[Path]) -> Iterator[Path]:
+    """The regular files below a folder, without following links or entering the `skipped` paths."""
+    for parent, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if Path(parent, name) not in skipped]
+        paths = (Path(parent, name) for name in names if Path(parent, name) not in skipped)
         yield from (path for path in paths if not path.is_symlink() and path.is_file())
 
 
@@ -117,7 +124,7 @@ def _question(
     from connserver.storage.counts import count_contents
     from connserver.storage.ownership import is_owned_by
 
-    files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))
+    files = _files(folder.resolve(), preserved)
     places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
     if external_dsn(config):
         places.append(f"PostgreSQL ({describe_dsn(external_dsn(config))})")

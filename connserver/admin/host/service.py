@@ -111,13 +111,13 @@ def install(config: ClusterConfig, account: str | None, say: Callable[[str], Non
     scope = ["--user"] if for_user else []
     _run("systemctl", *scope, "daemon-reload")
     _run("systemctl", *scope, "enable", file.stem)
-    _await_start(config, ["systemctl", *scope, "restart", file.stem], say)
+    await_start(config, ["systemctl", *scope, "restart", file.stem], say)
     if for_user:
         _run("loginctl", "enable-linger")  # otherwise the service stops when the user logs out
     say(f"{file.stem} runs; see `systemctl {' '.join([*scope, 'status', file.stem])}`")
 
 
-def _await_start(config: ClusterConfig, command: list[str], say: Callable[[str], None]) -> None:
+def await_start(config: ClusterConfig, command: list[str], say: Callable[[str], None]) -> None:
     """Run a `systemctl` command, which would wait for ever for workers that cannot load their plugins."""
     from connserver.admin.host.blockers import read_blockers
 

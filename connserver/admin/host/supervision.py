@@ -15,6 +15,7 @@ from connserver.admin.host.checks.ports import refuse_taken_endpoints
 from connserver.admin.host.checks.prerequisites import refuse_renamed_node, remember_file
 from connserver.admin.host.held_retentions import hold_retentions
 from connserver.admin.host.startup_progress import progress
+from connserver.admin.restore.journal import refuse_during_restore
 from connserver.cluster.messages import ProcessRecord
 from connserver.cluster.states import BACKUP, CERTIFICATES, NOTIFIER
 from connserver.errors import ClusterError, ConnServerError
@@ -100,6 +101,7 @@ def run_supervisor(
             locations.log_file("supervisor"), "a", encoding="utf-8", opener=system.open_descriptor
         ) as stream,
     ):
+        refuse_during_restore(config)
         refuse_renamed_node(config, locations.cluster_dir)
         enable_detection(config)
         config = begin_with(hold_retentions(config), locations)

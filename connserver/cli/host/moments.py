@@ -10,7 +10,7 @@ from connserver.cli.vocabulary import FunctionT
 from connserver.errors import ClusterError
 
 
-def _refuse_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str:
+def refuse_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str:
     """Keep a script's unset variable from selecting the newest moment."""
     if value is not None and not value.strip():
         raise click.BadParameter("it is empty; give a value, or leave the option out")
@@ -22,7 +22,7 @@ def _pin_time(context: click.Context, parameter: click.Parameter, value: str | N
 
     from connserver.admin.backup.targets import parse_time
 
-    if not (text := _refuse_empty(context, parameter, value)):
+    if not (text := refuse_empty(context, parameter, value)):
         return ""
     try:
         return datetime.fromtimestamp(parse_time(text, time.time()), UTC).isoformat()
@@ -45,7 +45,7 @@ def moment_options(function: FunctionT) -> FunctionT:
     before = click.option(
         "--before",
         metavar="MARK",
-        callback=_refuse_empty,
+        callback=refuse_empty,
         help="The moment just before the latest update, reload, rollback, deploy or restore, or before a "
         "mark from `backup list`.",
     )

@@ -1,31 +1,152 @@
-"""`cs-cluster restore`."""
+"""`cs-cluster restore`: returns a game to an earlier moment, on this machine or on its servers."""
 
 from __future__ import annotations
 
+import time
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
-from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.cli.host.moments import moment_options, refuse_empty
+from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
+from connserver.cli.vocabulary import dry_run_option, yes_option
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.admin.restore.local import LocalGame, RestoreResult
+    from connserver.admin.restore.remote import DeployedGame
+    from connserver.admin.restore.source import Selection
 
 
-@click.command("restore", hidden=True)
-@click.argument("file", type=click.Path(dir_okay=False, exists=True, path_type=Path))
+@click.command("restore")
+@click.argument("words", nargs=-1, metavar="[USER@HOST]... [-- SSH OPTIONS]")
+@moment_options
+@click.option(
+    "--from",
+    "source",
+    metavar="BACKUP",
+    callback=refuse_empty,
+    help="A backup file, or a directory or rclone remote with scheduled backups. Default: the game's own.",
+)
+@dry_run_option("Print what would be restored and lost, and change nothing.")
+@yes_option
 @json_option
 @click.pass_context
-def restore_command(context: click.Context, file: Path, as_json: bool) -> None:
-    """Load a backup into the empty database configured in cluster.toml, without starting the cluster.
+def restore_command(
+    context: click.Context,
+    words: tuple[str, ...],
+    at: str,
+    before: str,
+    cluster_id: str,
+    source: str,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Return the game's data and plugin code to an earlier moment.
 
-    `cs-cluster up --from FILE` is usually simpler. With `restore`, `name` and `partition_groups` must match
-    the backup, and you must run `cs-cluster recover --all` after starting the cluster.
+    Shows what will be lost, and asks. Then it stops the game, saves the present data, loads the backup and
+    starts the game. `restore --before restore` undoes it. Settings, secret files and logs do not change.
+
+    For a deployed game, name all its machines. `cs-cluster backup list` shows what can be restored.
 
     \b
-    Example:
-      cs-cluster restore game.backup
+    Examples:
+      cs-cluster restore --before update
+      cs-cluster restore root@play.example.com --at "10 minutes ago"
+      cs-cluster restore --from game.backup --dry-run
     """
+    from connserver.admin.restore.source import Selection
+
+    is_file = len(words) == 1 and Path(words[0]).is_file()
+    if not (at or before or source):
+        if not is_file or dry_run or yes or cluster_id:
+            raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
+        _load_unchanged(context, Path(words[0]), as_json=as_json)
+        return
+    if is_file:
+        raise click.UsageError(f"{words[0]} is a file, not a server; to restore it, use --from {words[0]}")
+    with TerminalProgress(quiet=as_json) as progress:
+        game = _find_game(context, words, progress)
+        selection = Selection(source, at, before, cluster_id)
+        result = _restore(game, selection, dry_run=dry_run, yes=yes, as_json=as_json)
+    if as_json:
+        print_json(result)
+    elif result.restored:
+        _print_result(result, words)
+
+
+def _find_game(
+    context: click.Context, words: tuple[str, ...], progress: TerminalProgress
+) -> LocalGame | DeployedGame:
+    from connserver.admin.deploy.ssh import Server
+    from connserver.admin.restore.local import LocalGame
+    from connserver.admin.restore.remote import DeployedGame
+    from connserver.config.load import load_for_other_host
+
+    if not words:
+        return LocalGame(load(context), progress)
+    destinations = [words[0], *takewhile(lambda word: not word.startswith("-"), words[1:])]
+    servers = [Server(each, words[len(destinations) :]) for each in destinations]
+    config = load_for_other_host(Path(context.find_root().obj["cluster"] or "cluster.toml"))
+    return DeployedGame.connect(config, servers, progress)
+
+
+def _restore(
+    game: LocalGame | DeployedGame, selection: Selection, *, dry_run: bool, yes: bool, as_json: bool
+) -> RestoreResult:
+    from msgspec.structs import replace
+
+    from connserver.admin.restore.local import RestoreResult
+    from connserver.admin.restore.planning import describe_restore
+
+    say = partial(echo, err=as_json)
+    if (unfinished := game.interrupted()) is not None:
+        if dry_run:
+            raise ClusterError("an earlier restore is unfinished; repeat this without --dry-run to end it")
+        confirm("An earlier restore is unfinished. End it, and start the game?", yes=yes)
+        if (result := game.resume(unfinished)).restored:
+            say("The earlier restore is now complete. If you want another moment, run this command again.")
+            return result
+        say("The earlier restore had changed nothing.")
+    plan = game.plan(selection)
+    try:
+        say(f"To restore {plan.preview.cluster}:")
+        for line in describe_restore(plan.preview, time.time()):
+            say(f"  - {line}")
+        confirm("Restore now?", yes=yes or dry_run)
+    except BaseException:
+        game.discard(plan.order)
+        raise
+    if dry_run:
+        game.discard(plan.order)
+        return RestoreResult(restored=False, moment=plan.order.moment, preview=plan.preview)
+    return replace(game.restore(plan.order), preview=plan.preview)
+
+
+def _print_result(result: RestoreResult, words: tuple[str, ...]) -> None:
+    from connserver import system
+    from connserver.admin.backup.targets import format_time
+
+    moment = "the backup" if result.moment is None else format_time(result.moment)
+    echo(f"The game is serving with the data of {moment}.")
+    if result.saved:
+        separator = ["--"] if any(word.startswith("-") for word in words) else []
+        undo = system.shell_words("restore", "--before", "restore", *separator, *words)
+        echo(f"The former data is in {result.saved}. To return to it, run `cs-cluster {undo}`.")
+    if result.set_aside:
+        what = "Logs that may have later changes are" if result.saved else "The former files are"
+        echo(f"{what} in {result.set_aside}. Delete that directory when you no longer need it.")
+
+
+def _load_unchanged(context: click.Context, file: Path, *, as_json: bool) -> None:
+    """The former `restore FILE`: load a backup into an empty database, without starting the cluster."""
     from connserver.admin.backup.restore import restore_backup
 
     extract_missing(context, file, adapt=True, quiet=as_json)

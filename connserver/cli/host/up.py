@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -11,19 +13,22 @@ from typing import TYPE_CHECKING
 import click
 
 from connserver import system
-from connserver.admin.backup.restore import load_new_world, pending_restore
+from connserver.admin.backup.restore import is_loaded, load_new_world, pending_restore
 from connserver.admin.host.checks.prerequisites import file_faults, full_disks, other_game
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.service import unit_name
 from connserver.admin.host.supervision import run_supervisor
+from connserver.admin.restore.journal import is_restoring
+from connserver.admin.restore.switch import await_restore, clear_abandoned_staging, settle_before_start
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
+from connserver.cli.host.moments import moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
-from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.admin_api.base import to_document
 from connserver.config import ClusterConfig, Locations, node_of_this_machine
@@ -34,7 +39,8 @@ from connserver.util.accounts import name_of
 from connserver.util.resolver import RESOLVER
 
 if TYPE_CHECKING:
-    from connserver.admin.host.supervision import Companion
+    from connserver.admin.host.supervision import Companion, Reporter
+    from connserver.admin.restore.source import Selection
 
 
 @click.command("up")
@@ -50,10 +56,11 @@ if TYPE_CHECKING:
 @click.option(
     "--from",
     "backup",
-    type=click.Path(dir_okay=False, path_type=Path),
     metavar="BACKUP",
-    help="Restore the game data from this file, written by `cs-cluster backup`.",
+    callback=refuse_empty,
+    help="Restore the game data from a backup file, or a directory or rclone remote with scheduled backups.",
 )
+@moment_options
 @click.option("--report-fd", type=int, hidden=True)
 @yes_option
 @json_option
@@ -64,7 +71,10 @@ def up_command(
     node: str | None,
     state_dir: str | None,
     detach: bool,
-    backup: Path | None,
+    backup: str,
+    at: str,
+    before: str,
+    cluster_id: str,
     report_fd: int | None,
     yes: bool,
     as_json: bool,
@@ -80,7 +90,8 @@ def up_command(
 
     --from needs a new cluster, whose name, nodes and partition groups may differ from the backup's. With
     several machines, use --from on one of them and start the others as usual. If cluster.toml, a plugin's
-    directory or the web files are missing, they are written from the backup.
+    directory or the web files are missing, they are written from the backup. To replace existing game data,
+    use `cs-cluster restore`.
 
     \b
     Examples:
@@ -88,41 +99,113 @@ def up_command(
       cs-cluster up cluster.toml --detach
       cs-cluster up cluster.toml --node n2
       cs-cluster up cluster.toml --from game.backup
+      cs-cluster up --from offsite:my-bucket/game --before update
     """
     if not detach:
         system.hold_hangup()
     options = context.find_root().obj
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
-    if backup is not None:
-        extract_missing(context, backup, file, adapt=True, quiet=as_json)
-    config = load(context, file, recalls_node=False)  # the disk may be a clone of another machine's
-    RESOLVER.folder = Locations(config).names_dir
-    config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))
-    if report_fd is None:  # otherwise the `up --detach` that started this process has done it
-        _check_start(config, yes=yes)
-    if backup is not None:
-        is_loaded = load_new_world(config, backup, ChangingText().show, partial(echo, err=True))
+    if not backup:
+        if at or before or cluster_id:
+            raise click.UsageError(
+                "--at, --before and --cluster-id need --from; to take an existing game back, use "
+                "`cs-cluster restore`"
+            )
+        config = _load_config(context, file)
+        if report_fd is None:  # otherwise the `up --detach` that started this process has done it
+            clear_abandoned_staging(config)
+            _check_start(config, yes=yes)
+    else:
+        from connserver.admin.restore.source import Selection
+
+        selection = Selection(backup, at, before, cluster_id)
+        if selection.is_local:
+            selection = Selection(str(Path(backup).absolute()), at, before, cluster_id)
+        config = _load_backup(context, file, selection, yes=yes, as_json=as_json)
         if (owner := Locations(config).owner).uid != system.user_id():
             start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
-            echo(f"{backup.absolute()} is loaded. Start the cluster with {start}.", err=as_json)
+            echo(f"{selection.source} is loaded. Start the cluster with {start}.", err=as_json)
             return 0
-        if is_loaded and not as_json:
-            echo(f"{backup.absolute()} is loaded; the cluster starts.")
+        if not as_json:
+            echo(f"{selection.source} is loaded; the cluster starts.")
     if report_fd is None:  # a restore can have made it a copy
-        announce_copy(config, yes=yes, needs_answer=backup is not None and not Path(backup).is_file())
+        announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
     companion = pending_restore(config)
     if detach:
         return _start_in_background(config, as_json=as_json)
     if report_fd is None:
         if NOTIFY_SOCKET in os.environ:
             return _run_service(config, companion)
-        return run_supervisor(config, TerminalReporter(config, as_json=as_json), companion)
+        return _supervise(context, config, partial(TerminalReporter, as_json=as_json))
     reporter = PipeReporter(system.import_descriptor(report_fd))
     try:
-        return run_supervisor(config, reporter, companion)
+        return _supervise(context, config, lambda config: reporter)
     except ConnServerError as error:
         reporter.end(str(error))  # ignored if `end` was called before
         raise
+
+
+def _load_config(context: click.Context, file: str | None) -> ClusterConfig:
+    """Load the configuration, and settle a restore that was interrupted."""
+    config = load(context, file, recalls_node=False)  # the disk may be a clone of another machine's
+    RESOLVER.folder = Locations(config).names_dir
+    config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))
+    if outcome := settle_before_start(config):
+        echo(outcome, err=True)
+    return config
+
+
+def _load_backup(
+    context: click.Context, file: str | None, selection: Selection, *, yes: bool, as_json: bool
+) -> ClusterConfig:
+    """Complete the game's directory from a backup, and load its data unless an earlier attempt has."""
+    from connserver.admin.restore.new_game import (
+        assembled_beside,
+        assembled_in_state,
+        remove_scratch,
+        take_over_backups,
+    )
+
+    def load_file(backup: Path, words: str = "", source_id: str = "") -> ClusterConfig:
+        extract_missing(context, backup, file, adapt=True, quiet=as_json)
+        config = _load_config(context, file)
+        _check_start(config, yes=yes)
+        warn = partial(echo, err=True)
+        on_loaded = partial(take_over_backups, source_id=source_id)
+        load_new_world(config, backup, ChangingText().show, warn, selection=words, on_loaded=on_loaded)
+        return config
+
+    if single := selection.single_file():
+        return load_file(single)
+    cluster_file = Path(file or context.find_root().obj["cluster"] or "cluster.toml")
+    remove_scratch(cluster_file)
+    known = None
+    with suppress(ConfigError):  # the backup may supply what is missing
+        known = _load_config(context, str(cluster_file))
+    if known is not None and is_loaded(known, Path(str(selection))):
+        clear_abandoned_staging(known)
+        _check_start(known, yes=yes)
+        return known
+    with TerminalProgress(quiet=as_json) as progress:
+        if known is None:
+            assembled = assembled_beside(cluster_file, selection, None, progress)
+        else:
+            assembled = assembled_in_state(selection, known, progress)
+        with assembled as (backup, fetched):
+            return load_file(backup, str(selection), fetched.cluster_id)
+
+
+def _supervise(
+    context: click.Context, config: ClusterConfig, new_reporter: Callable[[ClusterConfig], Reporter]
+) -> int:
+    """Run the supervisor, and again after each restore that stops it."""
+    while True:
+        status = run_supervisor(config, new_reporter(config), pending_restore(config))
+        if not is_restoring(config):
+            return status
+        echo(f"{config.cluster.name} is being restored, and then starts again.", err=True)
+        await_restore(config)
+        config = _load_config(context, str(config.file))
 
 
 def _run_service(config: ClusterConfig, companion: Companion | None) -> int:

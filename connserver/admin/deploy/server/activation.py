@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from connserver.admin.backup.restore import is_placed
-from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, digest_of
+from connserver.admin.deploy.layout import BACKUP, RESTORED, SETTINGS, SOURCE_ID, digest_of
 from connserver.admin.deploy.order import decide
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.convergence import converge_plugins, converge_web_files
@@ -19,6 +20,7 @@ from connserver.admin.deploy.server.outcome import report_outcome
 from connserver.admin.deploy.server.steps import ThisMachine, service_of, start_service
 from connserver.admin.deploy.update import carry_out
 from connserver.admin.host.service import ACCOUNT, prepare_account
+from connserver.admin.restore.new_game import take_over_backups
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
@@ -34,7 +36,9 @@ def activate(game: GameDirectory) -> bool:
         return conclude(game, is_first=True)
     machine = ThisMachine(game)
     try:
-        carry_out(decide([machine.before.facts]), machine, print)
+        steps = decide([machine.before.facts])
+        machine.mark()
+        carry_out(steps, machine, print)
     finally:
         link_program(game)
     return conclude(game)
@@ -66,6 +70,8 @@ def _install(game: GameDirectory, new: Commands) -> None:
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
+    if game.manifest.selection:  # only now, because a restored server without a service counts as a copy
+        take_over_backups(load_cluster(game.path / SETTINGS), (game.upload / SOURCE_ID).read_text("ascii"))
     converge_plugins(new, allow_deletion=game.manifest.allow_deletion, allow_harm=game.manifest.allow_harm)
     converge_web_files(new)
     (game.home / BACKUP).unlink(missing_ok=True)
@@ -79,7 +85,8 @@ def _restore(game: GameDirectory, new: Commands) -> None:
         restored.unlink(missing_ok=True)
     if not backup.exists():
         return
-    digest = digest_of(backup)
+    selection = "\0".join(game.manifest.selection).encode()  # an assembled file can differ each time
+    digest = sha256(selection).hexdigest() if selection else digest_of(backup)
     if restored.exists() and restored.read_text("ascii") == digest:
         print("An earlier attempt has restored the backup")
         return

@@ -29,6 +29,7 @@ from connserver.admin.plugins.change import Change, roll_out
 from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
 from connserver.admin.plugins.folders import pack_folder
 from connserver.admin.polling import until
+from connserver.admin.restore.journal import refuse_during_restore
 from connserver.cluster.feature_levels import KNOWN, stored_feature_level
 from connserver.config import ClusterConfig, Locations, is_one_machine, load_cluster
 from connserver.config.differences import differences
@@ -64,6 +65,7 @@ def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
     """Raises ClusterError if the staged game cannot follow the running one."""
     with game.with_own_files():
         config = load_cluster(game.staged / SETTINGS)
+        refuse_during_restore(config)
         if feature_level(config) > KNOWN:
             raise ClusterError(
                 "the server has finished an upgrade to a later ConnServer; deploy with that one"

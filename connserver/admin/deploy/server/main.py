@@ -48,6 +48,8 @@ def _run(stage: str, game: GameDirectory, arguments: Sequence[str]) -> str:
         case "step":
             ThisMachine(game).perform(msgspec.json.decode(arguments[0], type=Step))
             link_program(game)
+        case "mark":
+            ThisMachine(game).mark()
         case "observe":
             result = ThisMachine(game).observe()
         case "conclude":

@@ -13,10 +13,11 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from connserver.admin.backup.marks import mark_restore_point
 from connserver.admin.client import Admin
 from connserver.admin.deploy.layout import SETTINGS, TAKEN_OVER, UPDATE, UPGRADE_BACKUP, TakenOver
 from connserver.admin.deploy.order import Action, Facts, Step
-from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.deploy.server.convergence import (
     converge_plugins,
     converge_web_files,
@@ -113,6 +114,12 @@ class ThisMachine:
     def _installed(self) -> Commands:
         """The commands of the environment that the service uses now."""
         return Commands(self._unit.python, self._game.path)
+
+    def mark(self) -> None:
+        """Save the restore point for `restore --before deploy`."""
+        if self.before.facts.is_running:
+            with Admin(config := self._config, Locations(config), lazy=True) as admin:
+                mark_restore_point(admin, "deploy", IndentedProgress())
 
     def perform(self, step: Step) -> None:
         """See `Machines`."""

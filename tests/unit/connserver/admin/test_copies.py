@@ -107,7 +107,7 @@ def test_a_servers_restored_data_is_a_copy_until_a_service_runs_it(tmp_path, mon
         server.setattr(attachments.socket, "gethostname", lambda: "the-server")
         server.setattr(attachments, "is_service", lambda config: was_service)
         file = back_up(config)
-    restore._remember_origin(start(config), file)
+    restore.remember_origin(start(config), file)
     assert is_copy(start(config)) == was_service
     assert not is_copy(as_service(config))
 

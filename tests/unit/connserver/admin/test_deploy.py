@@ -327,7 +327,8 @@ def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monke
     monkeypatch.setattr(activation, "prepare_account", Mock())
     monkeypatch.setattr(activation, "load_cluster", load_for_other_host)
 
-    def loads(content, *, has_data):
+    def loads(content, *, has_data, selection=()):
+        game.manifest.selection = selection
         monkeypatch.setattr(activation, "is_placed", lambda _: has_data)
         write(game.upload, {BACKUP: content})
         activation._restore(game, commands := Mock())
@@ -335,6 +336,8 @@ def test_a_repeated_restore_skips_only_the_backup_that_is_loaded(tmp_path, monke
 
     assert loads("a", has_data=False) and not loads("a", has_data=True)
     assert loads("a", has_data=False) and loads("b", has_data=True)
+    assert loads("c", has_data=False, selection=["offsite:"])
+    assert not loads("d", has_data=True, selection=["offsite:"])
 
 
 def test_the_extracted_settings_of_several_machines_are_restored_on_one(plan, tmp_path):

@@ -67,5 +67,5 @@ def test_service_install_explains_unloadable_plugins_and_gives_up(monkeypatch):
     monkeypatch.setattr(service, "Locations", Mock())
     monkeypatch.setattr(subprocess, "Popen", Mock(return_value=Mock(wait=Mock(side_effect=[*waits, 0]))))
     with pytest.raises(ClusterError, match="cannot load plugin vale: no dice"):
-        service._await_start(ClusterConfig(), ["systemctl"], said.append)
+        service.await_start(ClusterConfig(), ["systemctl"], said.append)
     assert said == ["still starting, because workers cannot load plugin vale: no dice"]

@@ -27,7 +27,7 @@ ALIASES = {
     "routes": "group list",
     "user dismiss": "user remove-reports",
 }
-FORMER_COMMANDS = [*ALIASES, "dump", "plugin check", "restore"]
+FORMER_COMMANDS = [*ALIASES, "dump", "plugin check"]
 HAD_PRINT = ["apply", "deploy", "service install", "undo", "upgrade"]
 
 SYNONYMS = {

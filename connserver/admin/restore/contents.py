@@ -1,0 +1,123 @@
+"""Reads a staged backup, and checks that this machine can run it."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from connserver import system
+from connserver.admin.backup.attachments import open_attachments
+from connserver.admin.backup.extract import write_files
+from connserver.admin.backup.images import stored_images
+from connserver.cluster.messages import Image
+from connserver.config import ClusterConfig, Locations
+from connserver.config.plugin_manifest import read_manifest
+from connserver.errors import ClusterError
+from connserver.util.accounts import acting_as
+from connserver.util.files import replacing
+
+if TYPE_CHECKING:
+    from connserver.storage.backup_file import BackupFile
+
+ROW_BYTES: Final = 100
+"""What PostgreSQL adds to an object, with its index entry."""
+CODE_SUFFIX: Final = ".code"
+"""Of the file beside a staged backup that has its plugins' objects, which saves a second scan."""
+IMPORT_TIMEOUT_S: Final = 120
+
+
+class Contents(NamedTuple):
+    """`objects` excludes system objects. `firsts` has the first partition of each group."""
+
+    objects: int
+    table_bytes: int
+    plugins: dict[str, str]
+    firsts: tuple[int, ...]
+
+
+def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
+    """Read a staged backup, and store its code for `require_loadable_code`. StorageError if it is damaged."""
+    from partition.interface.objects import PLUGIN_KINDS, DamagedObject, plugin_versions, read_fields
+
+    objects = size = 0
+    code = []
+    plugins: dict[str, str] = {}
+    for image in _newest_images(backup, show):
+        if image.data is None:
+            continue
+        size += ROW_BYTES + len(image.data)
+        objects += not image.kind.startswith("cs.")
+        if image.kind in PLUGIN_KINDS:
+            code.append(image)
+            with suppress(DamagedObject):
+                plugins |= plugin_versions(image.kind, read_fields(image))
+    size += sum(ROW_BYTES + len(row) for table in backup.tables(["history"]) for row in table.rows)
+    with replacing(backup.path.with_suffix(CODE_SUFFIX)) as stream:
+        stream.write(msgspec.json.encode(code))
+    rows = [row for table in backup.tables(["partition_groups"]) for row in table.values()]
+    rows.sort(key=lambda row: int(row["group_id"] or 0))
+    return Contents(objects, size, plugins, tuple(int(row["first_partition"] or 0) for row in rows))
+
+
+def _newest_images(backup: BackupFile, show: Callable[[str], None]) -> Iterator[Image]:
+    newer: dict[int, tuple[int, Image]] = {}
+    for image, round_ in stored_images(backup, show):
+        if image.oid not in newer and not round_:
+            yield image
+        elif image.oid not in newer or round_ > newer[image.oid][0]:
+            newer[image.oid] = round_, image
+    yield from (image for _, image in newer.values())
+
+
+def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:
+    """Yield what the operator should know before this backup replaces the game's data."""
+    if backup.name != config.cluster.name:
+        yield f"the backup is of ANOTHER game, {backup.name!r}"
+    with suppress(ClusterError), open_attachments(backup.path) as attachments:
+        if attachments and config.gateway.files and not attachments.are_in(config.gateway.files):
+            yield "the web files differ from the backup's, and stay; check that they suit the old code"
+
+
+def require_loadable_code(config: ClusterConfig, staged: Path) -> None:
+    """Import a backup's Python plugins in a child process, and raise ClusterError if that fails.
+
+    Workers would fall back on the plugins' directories, which may have the bug that the restore is to remove.
+    """
+    from connserver.admin.deploy.server.rehearsal import PROBE
+    from partition.interface.objects import imported_code
+
+    with acting_as(Locations(config).owner), TemporaryDirectory() as temporary:
+        images = msgspec.json.decode(staged.with_suffix(CODE_SUFFIX).read_bytes(), type=list[Image])
+        folders = []
+        for number, files in enumerate(imported_code(images)):
+            folder = Path(temporary, str(number))
+            write_files(files.items(), folder)
+            if read_manifest(folder, built=False).language == "python":
+                folders.append(folder)
+        try:
+            probe = subprocess.run(
+                [sys.executable, "-P", "-B", "-Xutf8", PROBE, "plugins", *folders],
+                input=b"",
+                capture_output=True,
+                cwd=temporary,
+                timeout=IMPORT_TIMEOUT_S,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            raise ClusterError(
+                f"the backup's plugins were not imported within {IMPORT_TIMEOUT_S} s; choose another moment"
+            ) from None
+    if probe.returncode:
+        reason = probe.stderr.decode(errors="replace").strip().rpartition("PluginLoadError: ")[2]
+        reason = reason or system.describe_exit(probe.returncode)
+        raise ClusterError(
+            f"the backup's plugins cannot be imported here: {reason}. Nothing was changed. If they need a "
+            "library that the game has dropped, declare it again, and deploy or run `cs-cluster install`"
+        )

@@ -1,0 +1,253 @@
+"""Assembles and checks a restore while the game runs, and describes it to the operator."""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+
+from connserver.admin.backup.origin import describe_backup
+from connserver.admin.backup.restore import open_backup
+from connserver.admin.backup.targets import format_time
+from connserver.admin.host.database import existing_database
+from connserver.admin.host.tasks import HostTask
+from connserver.admin.operations import Progress
+from connserver.admin.restore.contents import Contents, read_contents, warnings_about
+from connserver.admin.restore.journal import (
+    TASK_KIND,
+    Order,
+    clear_staging,
+    new_staging,
+    refuse_during_restore,
+    staged_backup,
+)
+from connserver.admin.restore.runner import Runner
+from connserver.admin.restore.source import (
+    CLOSE_ENOUGH_S,
+    Fetched,
+    Selection,
+    describe_moment,
+    fetch,
+    fetch_own,
+)
+from connserver.admin.restore.switch import present_id
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.feature_levels import KNOWN, stored_feature_level
+from connserver.cluster.messages import OperationRecord
+from connserver.config import ClusterConfig, Locations
+from connserver.config.active_settings import active_config
+from connserver.config.groups import current_group_count
+from connserver.errors import ClusterError, StorageError
+from connserver.protocol.ids import even_groups
+from connserver.runtime.free_space import device_of
+from connserver.storage.replacement import external_dsn
+from connserver.supervisor.interface.task_file import forget_ended_task
+from connserver.util.quantities import counted, megabytes
+
+if TYPE_CHECKING:
+    from connserver.storage.connection import BoundedConnection
+
+SPARE_BYTES: Final = 128 << 20
+DUMP_SHARE: Final = 0.5
+"""A generous estimate of a dump's size, as a share of its tables with their indexes."""
+MAX_LISTED_UPDATES: Final = 10
+MEASURE_TABLES: Final = "SELECT sum(pg_total_relation_size(name::regclass)) FROM unnest(%s::text[]) AS name"
+
+
+class RestorePreview(AdminRecord):
+    """What a restore does. `present_objects` is None if the present data cannot be read."""
+
+    cluster: str
+    source: Fetched
+    origin: str
+    objects: int
+    present_objects: int | None
+    plugins: dict[str, str]
+    groups: int
+    warnings: list[str]
+
+
+class Plan(Struct, frozen=True):
+    """A restore whose backup is staged on the leader."""
+
+    order: Order
+    preview: RestorePreview
+
+
+class _Present(NamedTuple):
+    objects: int | None = None
+    table_bytes: int = 0
+    firsts: tuple[int, ...] = ()
+    views: tuple[str, ...] = ()
+
+
+@contextmanager
+def staging(config: ClusterConfig) -> Iterator[Path]:
+    """Yield the empty folder for an assembled backup, as this host's task. A failure deletes the folder."""
+    folder = Locations(config).cluster_dir
+    refuse_during_restore(config)
+    try:
+        with HostTask(folder, OperationRecord(TASK_KIND, config.cluster.name, 1, 1, "reading the backup")):
+            try:
+                yield new_staging(config)
+            except BaseException:
+                clear_staging(config)
+                raise
+    finally:
+        forget_ended_task(folder)  # nothing has changed, so `status` must not report a failure
+
+
+def plan_restore(
+    config: ClusterConfig, source: Selection | Callable[[Path], Fetched], progress: Progress
+) -> Plan:
+    """Stage a backup on this machine. `source` selects it, or writes it to a path. Raises ConnServerError."""
+    from gossip.interface import new_cluster_id
+
+    config = active_config(config)
+    cluster_id = new_cluster_id(secrets.randbits(64))
+    file = staged_backup(config, cluster_id)
+    with staging(config):
+        Runner(config).check()
+        former_id = present_id(config)
+        if callable(source):
+            fetched = source(file)
+        elif source.source:
+            fetched = fetch(source, config, file, progress)
+        else:
+            fetched = fetch_own(source, config, former_id, file, progress)
+        try:
+            backup = open_backup(file, Locations(config).storage_dir, config.cluster.name, progress.show)
+            contents = read_contents(backup, progress.show)
+        except StorageError as error:
+            raise StorageError(str(error).replace(str(file), fetched.location)) from None
+        progress.show("counting the present objects")
+        present = _read_present(config, former_id)
+        progress.show("")
+        _require_space(config, contents, present)
+    firsts = choose_groups(config.cluster.partition_groups, present.firsts, contents.firsts)
+    warnings = [*warnings_about(backup, config), *_warnings(config, present, len(firsts))]
+    order = Order(
+        cluster_id=cluster_id,
+        former_id=former_id,
+        moment=fetched.time,
+        leader=config.host_nodes[0].name,
+        nodes=tuple(node.name for node in config.nodes),
+        initial_groups=config.cluster.partition_groups,
+        firsts=firsts,
+    )
+    preview = RestorePreview(
+        cluster=config.cluster.name,
+        source=fetched,
+        origin=describe_backup(file).replace(str(file), "The backup"),
+        objects=contents.objects,
+        present_objects=present.objects,
+        plugins=contents.plugins,
+        groups=len(firsts),
+        warnings=warnings,
+    )
+    return Plan(order, preview)
+
+
+def choose_groups(initial: int, present: tuple[int, ...], stored: tuple[int, ...]) -> tuple[int, ...]:
+    """Keep the present groups or, if they are unknown, the backup's, provided that splits lead to them."""
+    unsplit = even_groups(initial).firsts
+    return next(firsts for firsts in (present, stored, unsplit) if firsts[:initial] == unsplit)
+
+
+def _read_present(config: ClusterConfig, former_id: str) -> _Present:
+    from connserver.admin.backup.loading import BOUNDS, database_owner
+    from connserver.storage.connection import connect, describe_dsn, storage_errors
+
+    dsn = external_dsn(config)
+    if dsn and database_owner(dsn) not in (None, former_id):
+        raise ClusterError(
+            f"PostgreSQL ({describe_dsn(dsn)}) has the game data of another cluster, which a restore "
+            "never replaces; name an empty database in [storage] dsn"
+        )
+    with (
+        suppress(ClusterError, StorageError),  # a broken database is a reason to restore
+        existing_database(config) as dsn,
+        connect(dsn, "restore", BOUNDS) as connection,
+        storage_errors(dsn),
+    ):
+        return _measure(connection)
+    return _Present(None if former_id else 0)
+
+
+def _measure(connection: BoundedConnection) -> _Present:
+    from connserver.storage.counts import count_contents
+    from connserver.storage.ranges import stored_groups
+    from connserver.storage.tables import later_segments, own_tables
+    from connserver.storage.view_schemas import ViewSchemas
+
+    objects = count_contents(connection).objects
+    tables = own_tables(connection)
+    names = [*tables.values(), *later_segments(connection, tables)]
+    ((size,),) = connection.execute(MEASURE_TABLES, (names,))
+    views = ViewSchemas.of(connection).dependent_views(connection)
+    return _Present(objects, int(size), stored_groups(connection).firsts, tuple(views))
+
+
+def _require_space(config: ClusterConfig, contents: Contents, present: _Present) -> None:
+    locations = Locations(config)
+    backups = next(path for path in (locations.backup_dir, *locations.backup_dir.parents) if path.exists())
+    needs = [(backups, int(DUMP_SHARE * present.table_bytes))]
+    if not external_dsn(config):  # the present tables exist until the new ones have committed
+        needs.append((locations.storage_dir, contents.table_bytes))
+    by_device: Counter[int] = Counter()
+    for folder, size in needs:
+        by_device[device_of(folder)] += size
+    for folder, _ in needs:
+        needed = by_device[device_of(folder)] + SPARE_BYTES
+        free = shutil.disk_usage(folder).free
+        if needed > free:
+            raise ClusterError(
+                f"the restore needs about {megabytes(needed)} on the disk of {folder}, which has "
+                f"{megabytes(free)} free; free some space, or enlarge it"
+            )
+
+
+def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator[str]:
+    folder = Locations(config).cluster_dir
+    if groups < current_group_count(config):
+        yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group split` adds more"
+    if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
+        yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
+    if present.views:
+        yield f"your own SQL views are dropped, so save their definitions first: {', '.join(present.views)}"
+
+
+def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
+    """Yield sentences about a restore, with times in this computer's zone."""
+    source = preview.source
+    yield describe_moment(source)
+    if source.time and source.requested_time and source.requested_time - source.time > CLOSE_ENOUGH_S:
+        gap = _span(source.requested_time - source.time)
+        yield f"That is {gap} before the requested time; the backups record no change in between."
+    if preview.origin:
+        yield preview.origin
+    present = "cannot be read" if preview.present_objects is None else f"has {preview.present_objects:,}"
+    yield f"It has {counted(preview.objects, 'object')}; the present data {present}."
+    if plugins := ", ".join(f"{name} {version}" for name, version in preview.plugins.items()):
+        yield f"The plugins return to their code of that moment: {plugins}. Their directories do not change."
+    since = "since then" if source.time is None else f"of the last {_span(now - source.time)}"
+    yield f"The game LOSES all changes {since}, including payments, new accounts, bans and erasures."
+    for update in source.later_updates[:MAX_LISTED_UPDATES]:
+        yield f"It goes back before `{update.label}` of {format_time(update.time)}."
+    if unlisted := source.later_updates[MAX_LISTED_UPDATES:]:
+        yield f"It also goes back before {counted(len(unlisted), 'later update')}."
+    yield "The game stops, its present data is kept, and it starts again. Players are disconnected meanwhile."
+    yield from (f"Warning: {warning}." for warning in preview.warnings)
+
+
+def _span(seconds: float) -> str:
+    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
+        if seconds >= 2 * length:
+            return counted(round(seconds / length), unit)
+    return counted(max(0, round(seconds)), "second")

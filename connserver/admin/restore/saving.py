@@ -1,0 +1,111 @@
+"""Saves the present data of a stopped game before a restore replaces it."""
+
+from __future__ import annotations
+
+import time
+from itertools import groupby
+from math import ceil
+from operator import itemgetter
+from typing import IO, Final, TypeAlias
+
+from connserver.admin.backup.attachments import append_attachments
+from connserver.admin.backup.series import Series
+from connserver.admin.backup.write import dump_database, refuse_refill
+from connserver.admin.host.database import database_of_stopped
+from connserver.admin.operations import Progress
+from connserver.admin.output_files import write_errors
+from connserver.admin.restore.journal import Journal, Order
+from connserver.config import ClusterConfig, Locations
+from connserver.errors import ClusterError, StorageError
+from connserver.storage.replacement import external_dsn
+from connserver.util.accounts import acting_as
+from connserver.util.files import replacing
+from connserver.util.quantities import megabytes
+
+Heads: TypeAlias = list[tuple[int, int, int]]
+"""The group, era and last op of write-ahead logs."""
+UNREADABLE_HEAD: Final = (-1, 1, 1)
+"""No database has this group, so logs that cannot be read are kept."""
+
+
+class _Unreadable(ClusterError):
+    """The database cannot be dumped, as opposed to a backup that cannot be written."""
+
+
+def log_heads(config: ClusterConfig) -> Heads:
+    """Return the ends of this stopped machine's logs."""
+    from gossip.interface import newest_heads
+
+    locations = Locations(config)
+    try:
+        with acting_as(locations.owner):
+            newest = newest_heads(locations.node_dir(node.name) for node in config.host_nodes)
+    except OSError:
+        return [UNREADABLE_HEAD]
+    return [(group, era, op) for group, (era, _, op) in newest.items()]
+
+
+def acknowledged_heads(heads: Heads) -> Heads:
+    """Return each group's last op that may have committed, given the heads of all machines.
+
+    The machine that stops last appends entries that no other one has, and those were never acknowledged.
+    """
+    from gossip.interface import REPLICAS
+
+    acknowledged = []
+    for _, of_group in groupby(sorted(heads), key=itemgetter(0)):
+        ordered = list(of_group)
+        acknowledged.append(ordered[-2] if len(ordered) >= REPLICAS else ordered[-1])
+    return acknowledged
+
+
+def save_present(config: ClusterConfig, order: Order, heads: Heads, progress: Progress) -> Journal:
+    """Write a full backup with the history among the scheduled ones, and return the journal that says so."""
+    from connserver.admin.backup.loading import database_owner
+
+    locations = Locations(config)
+    now = ceil(time.time())  # a name has whole seconds, and must be later than the last increment
+    unsaved = Journal(order, now, keeps_logs=bool(heads or order.former_id))
+    dsn = external_dsn(config)
+    if not order.former_id or (dsn and database_owner(dsn) is None):
+        return unsaved
+    file = locations.backup_dir / Series(config.cluster.name, order.leader, order.former_id).name(now)
+    try:
+        with write_errors(file):
+            with acting_as(locations.owner):
+                file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with replacing(file, owner=locations.owner) as stream:
+                is_complete = _dump(config, stream, heads, progress)
+                append_attachments(stream, config, progress, web_files=True)
+    except _Unreadable as error:
+        if dsn:
+            raise ClusterError(
+                f"the present data cannot be saved ({error}), so it was not replaced; name an empty database "
+                "in [storage] dsn, and restore again"
+            ) from None
+        progress.say(f"The present database cannot be dumped, so it is set aside: {error}")
+        return unsaved
+    return Journal(order, now, str(file), keeps_logs=not is_complete)
+
+
+def _dump(config: ClusterConfig, stream: IO[bytes], heads: Heads, progress: Progress) -> bool:
+    """Return whether the dump has everything that is in the logs."""
+    from connserver.storage.connection import Bounds, connect, major_version, storage_errors
+    from connserver.storage.dump_programs import programs_for_server
+
+    def show_size(written: int) -> None:
+        progress.show(f"saving the present data: {megabytes(written)}")
+
+    locations = Locations(config)
+    try:
+        with database_of_stopped(config, locations) as dsn:
+            with connect(dsn, "restore", Bounds()) as connection, storage_errors(dsn):
+                major = major_version(connection)
+                rows = connection.execute("SELECT group_id, era, archived_op FROM partition_groups")
+                archived = {group: (era, op) for group, era, op in rows}
+            refuse_refill(dsn)
+            programs = programs_for_server(major, locations.storage_dir, progress.show)
+            dump_database(programs, dsn, stream, show_size, history=True)
+    except (ClusterError, StorageError) as error:
+        raise _Unreadable(str(error).partition("\n")[0]) from None
+    return all(archived.get(group, (0, 0)) >= (era, op) for group, era, op in heads)

@@ -1,0 +1,165 @@
+"""Turns what the operator has selected, such as a remote and a time, into one backup file."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import time
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct
+
+from connserver.admin.backup.assemble import assemble
+from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.names import ID_CHARS
+from connserver.admin.backup.origin import read_origin
+from connserver.admin.backup.repository import Repository, is_repository, open_repository
+from connserver.admin.backup.targets import format_time, target_time
+from connserver.admin.copies import is_copy
+from connserver.admin.operations import Progress
+from connserver.admin.output_files import write_errors
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config import ClusterConfig, Locations
+from connserver.errors import ClusterError, ConnServerError
+from connserver.util.accounts import acting_as
+from connserver.util.files import replacing
+
+CLOSE_ENOUGH_S: Final = 60
+"""A moment that is at most this much earlier than the requested one needs no search for a better one."""
+
+
+class Selection(Struct, frozen=True):
+    """The values of --from, --at, --before and --cluster-id."""
+
+    source: str = ""
+    at: str = ""
+    before: str = ""
+    cluster_id: str = ""
+
+    def __str__(self) -> str:
+        words = [self.source]
+        for flag, value in (("--at", self.at), ("--before", self.before), ("--cluster-id", self.cluster_id)):
+            if value:
+                words += [flag, value]
+        return shlex.join(words)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the source is a file or directory on this computer."""
+        return os.path.lexists(self.source)
+
+    def single_file(self) -> Path | None:
+        """Return the source if it is a backup file. Raises ClusterError if a moment in it is selected."""
+        if not self.source or is_repository(self.source):
+            return None
+        if self.at or self.before or self.cluster_id:
+            raise ClusterError(
+                f"{self.source} is not a directory or remote with scheduled backups, which --at, --before "
+                "and --cluster-id need; a backup file has only one moment"
+            )
+        return Path(self.source)
+
+
+class LaterUpdate(AdminRecord):
+    """A mark after the restored moment."""
+
+    time: float
+    label: str
+
+
+class Fetched(AdminRecord):
+    """Where a backup came from. A single file has no `cluster_id`, and before release 0.7.0 no `time`.
+
+    `cluster_id` is that of the source's newest data, which a restore supersedes, whatever its moment.
+    """
+
+    location: str
+    time: float | None
+    cluster_id: str = ""
+    requested_time: float | None = None
+    later_updates: tuple[LaterUpdate, ...] = ()
+
+
+def describe_moment(fetched: Fetched) -> str:
+    """Name the moment, in this computer's time zone."""
+    when = "an unknown time" if fetched.time is None else format_time(fetched.time)
+    return f"The game data is that of {when}, from {fetched.location}."
+
+
+def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progress: Progress) -> Fetched:
+    """Write the backup that is selected in `selection.source` to `file`."""
+    if (single := selection.single_file()) is None:
+        repository = open_repository(selection.source, config)
+        progress.show(f"listing {repository.location}")
+        catalog = repository.catalog(config.cluster.name if config else "")
+        return _assemble(repository, catalog.of_game(selection.cluster_id), selection, file, progress)
+    fetched = describe_file(single)
+    progress.show(f"copying {single.name}")
+    with write_errors(file), single.open("rb") as source, replacing(file) as target:
+        shutil.copyfileobj(source, target)
+    return fetched
+
+
+def describe_file(file: Path) -> Fetched:
+    """Raises StorageError if the file is not a backup."""
+    from connserver.storage.backup_file import require_signature
+
+    require_signature(file)
+    with suppress(ClusterError, ValueError):  # the game data can be restored despite damaged attachments
+        if origin := read_origin(file):
+            return Fetched(str(file), datetime.fromisoformat(origin.time).timestamp())
+    return Fetched(str(file), None)
+
+
+def fetch_own(
+    selection: Selection, config: ClusterConfig, present_id: str, file: Path, progress: Progress
+) -> Fetched:
+    """Like `fetch`, from this machine's backups or from `copy_to`, whichever is closer to the moment."""
+    sources = [""]
+    if config.backup.copy_to and not is_copy(config):
+        sources.append(config.backup.copy_to)
+    candidates: list[tuple[float, Repository, Catalog]] = []
+    problems = []
+    with acting_as(Locations(config).owner):  # that account can edit the backups and rclone's configuration
+        for source in sources:
+            try:
+                repository = open_repository(source, config)
+                progress.show(f"listing {repository.location}")
+                catalog = repository.catalog(config.cluster.name)
+                catalog = catalog.of_game(selection.cluster_id or present_id[:ID_CHARS])
+                target = _target(catalog, selection)
+                gap_s = (target or time.time()) - catalog.moment_at(target).time
+            except ConnServerError as error:
+                problems.append(f"{source}: {error}" if source else str(error))
+                continue
+            candidates.append((gap_s, repository, catalog))
+            if gap_s <= CLOSE_ENOUGH_S:
+                break
+        if not candidates:
+            raise ClusterError(". ".join(problems))
+        _, repository, catalog = min(candidates, key=lambda candidate: candidate[0])
+        return _assemble(repository, catalog, selection, file, progress)
+
+
+def _target(catalog: Catalog, selection: Selection) -> float | None:
+    if selection.cluster_id and selection.cluster_id[:ID_CHARS] not in catalog.cluster_ids:
+        raise ClusterError(
+            f"{catalog.location} has no game data with the ID {selection.cluster_id}; see `cs-cluster backup "
+            "list`"
+        )
+    return target_time(catalog.marks, selection.at, selection.before, time.time())
+
+
+def _assemble(
+    repository: Repository, catalog: Catalog, selection: Selection, file: Path, progress: Progress
+) -> Fetched:
+    target = _target(catalog, selection)
+    with write_errors(file):
+        moment = assemble(repository, catalog, target, file, progress)
+    progress.show("")
+    later = tuple(LaterUpdate(mark.time, mark.label) for mark in catalog.marks if mark.time >= moment.time)
+    return Fetched(repository.location, moment.time, catalog.moment_at(None).cluster_id, target, later)

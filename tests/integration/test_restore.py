@@ -1,0 +1,256 @@
+"""`cs-cluster restore` on one machine, and `up --from` with scheduled backups."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from connserver.admin.host.tasks import HostTask
+from connserver.client import Client
+from connserver.cluster.messages import OperationRecord
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+
+PLUGIN = """\
+from connserver import Object, Plugin
+
+plugin = Plugin("game", "1")
+
+
+@plugin.kind("player", user=True)
+class Player(Object):
+    gold: int = 0
+
+
+@plugin.method("game.earn")
+def earn(ctx, me: Player, gold: int = 0):
+    me.gold += gold
+    return {"gold": me.gold}
+"""
+PLAYERS = ("ann", "bob", "cat", "dan", "eve", "fay")
+BACKUPS = "[backup]\nevery_hours = 24\n"
+SABOTAGED = """
+import os, pkgutil, sys
+from connserver.admin.host.tasks import HostTask
+from connserver.admin.restore import steps
+from connserver.cli import main
+from connserver.errors import StorageError
+
+target, effect, *words = sys.argv[1:]
+parent, _, name = target.rpartition(".")
+original = getattr(parent := pkgutil.resolve_name("connserver.admin." + parent), name)
+
+def sabotaged(*args, **kwargs):
+    original(*args, **kwargs)
+    if effect == "kill":
+        os.kill(os.getpid(), 9)
+    raise StorageError("the disk is on fire")
+
+def run_here(admin, first, work, arguments, progress):
+    with HostTask(admin.locations.cluster_dir, first) as task:
+        work(admin, task, arguments)
+
+setattr(parent, name, sabotaged)
+steps.run_detached = run_here
+main(words)
+"""
+"""Runs a command whose task is killed, or fails, just after a function has returned."""
+
+
+class Game:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.state = cluster.folder / "state/test"
+        self.code = cluster.folder / "plugin/main.py"
+        self.backup = str(cluster.folder / "game.backup")
+        self.code.parent.mkdir()
+        self.code.write_text(PLUGIN)
+        manifest = 'name = "game"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n'
+        self.code.with_name("plugin.toml").write_text(manifest)
+
+    def configure(self, text: str) -> None:
+        self.cluster.file.write_text(self.cluster.file.read_text() + text)
+
+    def run(self, *words: str, status: int = 0) -> str:
+        done = self.cluster.cli(*words, timeout_s=300)
+        print(done.stdout + done.stderr)
+        assert done.returncode == status
+        return done.stdout + done.stderr
+
+    def sabotage(self, target: str, effect: str, *words: str) -> str:
+        words = words or ("restore", "--from", self.backup, "--yes")
+        command = [sys.executable, "-P", "-c", SABOTAGED, target, effect, *self.cluster.words, *words]
+        done = subprocess.run(
+            command, capture_output=True, text=True, env=self.cluster.environ(), check=False
+        )
+        assert done.returncode == {"kill": -9, "fail": 1}[effect], done.stderr
+        return done.stderr
+
+    def earn(self, gold: int = 0) -> int:
+        async def call(user: str) -> int:
+            async with Client(f"127.0.0.1:{self.cluster.ports[0]}", user=user) as me:
+                return (await me.call("game.earn", gold=gold))["gold"]
+
+        wait_for("the game", self.cluster.serves, 30)
+        (total,) = {asyncio.run(call(user)) for user in PLAYERS}
+        return total
+
+    def back_up_at_5_and_reach_7(self) -> None:
+        self.earn(5)
+        self.run("backup", self.backup)
+        self.earn(2)
+
+    def ship_typo_at_500(self) -> None:
+        wait_for("a backup", lambda: self.cluster.status()["last_backup"], 60)
+        self.earn(500)
+        self.code.write_text(PLUGIN.replace("+= gold", "= gold or me.gold"))
+        self.run("plugin", "reload", "game")
+        assert self.earn(1) == 1
+
+
+@pytest.fixture
+def game(request: pytest.FixtureRequest) -> Iterator[Game]:
+    more = f"handler_timeout_ms = 5000\n{PATIENT}"
+    nodes = getattr(request, "param", 1)
+    with new_cluster(nodes=nodes, groups=1, plugins=[Path("plugin")], more=more) as cluster:
+        yield Game(cluster)
+
+
+def test_a_bad_update_is_taken_back_and_that_is_undone(game: Game) -> None:
+    game.configure(f"{BACKUPS}[storage]\nhistory_days = 1\n")
+    supervisor = game.cluster.up().process
+    game.ship_typo_at_500()
+    assert "before `reload game`" in game.run("restore", "--before", "update", "--dry-run")
+    assert "Confirm with --yes" in game.run("restore", "--before", "update", status=1)
+    with HostTask(game.state, OperationRecord("restore", "test", 1, 1, "loading")):
+        assert "another operation" in game.run("restore", "--before", "update", "--yes", status=1)
+    assert "cs-cluster restore --from" in game.run("up", "--from", str(game.state / "backups.d"), status=1)
+    assert game.earn() == 1
+    assert not (game.state / "restore.d/staging").exists()
+
+    result = game.cluster.ask("restore", "--before", "update", "--yes")
+    assert game.earn(1) == 501
+    assert supervisor.poll() is None
+    assert result["set_aside"] == ""
+    assert game.cluster.ask("backup", "check", result["saved"])["history_rows"] >= 2 * len(PLAYERS)
+    audit = (game.state / "log/operators.log").read_text()
+    assert "plugin.reload" in audit and '"restore"' in audit
+
+    game.run("restore", "--before", "restore", "--yes")
+    assert game.earn() == 1
+    game.code.write_text(PLUGIN)
+    game.run("plugin", "reload", "game")
+    assert game.earn(2) == 3
+    assert game.cluster.down() == 0
+
+
+@pytest.mark.parametrize("game", [1, 3], indirect=True)
+def test_a_game_keeps_the_groups_of_its_splits(game: Game) -> None:
+    game.run("up", "--detach")
+    game.back_up_at_5_and_reach_7()
+    game.run("group", "split", "0", "--yes")
+    game.run("restore", "--from", game.backup, "--yes")
+    assert game.earn(1) == 6
+    assert len(game.cluster.status()["groups"]) == 2
+    game.run("group", "split", "1", "--yes")
+    game.run("down")
+    game.run("up", "--detach")
+    assert game.earn() == 6
+    game.run("restore", "--before", "restore", "--yes")
+    assert game.earn() == 7
+    assert len(game.cluster.status()["groups"]) == 3
+
+
+def test_a_killed_restore_leaves_either_the_present_or_the_restored_data(game: Game) -> None:
+    game.cluster.up()
+    game.back_up_at_5_and_reach_7()
+    for target, gold in {
+        "restore.steps._stop": 7,
+        "restore.steps.save_present": 7,
+        "backup.loading._become": 7,
+        "backup.loading.load_as": 5,
+        "restore.switch._switch_node": 5,
+        "restore.switch.close_journal": 5,
+    }.items():
+        game.run("down")
+        game.sabotage(target, "kill")
+        game.run("up", "--detach")
+        assert game.earn() == gold, target
+        game.earn(7 - gold)
+    game.sabotage("backup.loading.load_as", "kill")
+    assert game.earn() == 5, "the waiting supervisor completes it"
+    game.run("restore", "--before", "restore", "--yes")
+    assert game.earn() == 7
+
+
+def test_an_external_database_keeps_its_data_until_a_load_succeeds(game: Game, postgres: str) -> None:
+    game.configure(f'[storage]\ndsn = "{postgres}"\n')
+    game.run("up", "--detach")
+    game.back_up_at_5_and_reach_7()
+    assert "on fire. Nothing was restored" in game.sabotage("backup.loading._become", "fail")
+    assert game.earn() == 7
+    game.run("down")
+    game.sabotage("backup.loading.load_as", "kill")
+    assert "is now complete" in game.run("restore", "--from", game.backup, "--yes")
+    assert game.earn() == 5
+    game.run("restore", "--before", "restore", "--yes")
+    assert game.earn() == 7
+
+
+def test_a_broken_database_is_set_aside(game: Game) -> None:
+    game.cluster.up()
+    game.back_up_at_5_and_reach_7()
+    game.cluster.down()
+    (control,) = game.state.glob("storage/pg*/global/pg_control")
+    intact = control.read_bytes()
+    control.write_bytes(b"broken")
+    game.sabotage("backup.loading._become", "fail")
+    assert control.read_bytes() == b"broken"
+
+    aside = Path(game.cluster.ask("restore", "--from", game.backup, "--yes")["set_aside"])
+    assert game.earn() == 5
+    game.run("down")
+    (aside / "test" / control.relative_to(game.state)).write_bytes(intact)
+    game.cluster.up("--state-dir", str(aside))
+    assert game.earn() == 7
+
+
+def test_code_that_cannot_be_imported_is_refused_before_the_stop(game: Game) -> None:
+    library = game.cluster.folder / "dropped_library.py"
+    library.touch()
+    game.code.write_text(
+        f"import sys\nsys.path.append({str(library.parent)!r})\nimport dropped_library\n{PLUGIN}"
+    )
+    game.cluster.up()
+    game.back_up_at_5_and_reach_7()
+    library.unlink()
+    output = game.run("restore", "--from", game.backup, "--yes", status=1)
+    assert "dropped_library" in output and "Stopping" not in output
+    assert game.earn() == 7
+
+
+def test_a_new_game_starts_from_a_moment_of_a_directory(game: Game) -> None:
+    game.configure(BACKUPS)
+    game.cluster.up()
+    game.ship_typo_at_500()
+    game.cluster.down()
+    backups = game.state / "backups.d"
+    files = {*backups.rglob("*")}
+    assert game.cluster.ask("reset", "--yes")["kept"].count(str(backups)) == 1
+    assert {*backups.rglob("*")} == files
+
+    game.cluster.file.unlink()
+    shutil.rmtree(game.code.parent)
+    words = ("up", "--detach", "--from", str(backups))
+    game.sabotage("backup.loading.load_as", "kill", *words)
+    assert "repeat `cs-cluster" in game.run("up", "--detach", status=1)
+    game.run(*words, "--before", "update")
+    assert game.earn(1) == 501
+    assert not [*game.cluster.folder.rglob("assembled.backup")]
