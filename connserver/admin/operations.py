@@ -129,7 +129,9 @@ def all_operations() -> list[Operation[..., object]]:
     """Import every module of this package, and return the operations that they declare."""
     for module in pkgutil.walk_packages(connserver.admin.__path__, "connserver.admin."):
         # These declare no operations, and would load psycopg and `partition` into every console.
-        is_heavy = module.name.startswith(("connserver.admin.history.", "connserver.admin.undo."))
+        is_heavy = module.name.startswith(
+            ("connserver.admin.history.", "connserver.admin.past.", "connserver.admin.undo.")
+        )
         if not is_heavy or module.name == "connserver.admin.undo.operations":
             import_module(module.name)
     return list(_OPERATIONS.values())

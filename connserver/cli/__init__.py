@@ -94,7 +94,7 @@ SECTIONS: Final = {
     "Back up and recover": {
         "backup": (
             "connserver.cli.host.backup",
-            "Write or verify a backup.",
+            "Write, list or verify backups.",
         ),
         "restore": ("connserver.cli.host.restore", "Return the game to an earlier moment, or undo that."),
         "recover": (

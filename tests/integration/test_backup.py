@@ -347,7 +347,7 @@ def test_backup_overwrites_only_backup_files(
         assert {file: file.read_bytes() for file in contents} == contents
         assert not list(tmp_path.glob(".*")), "no temporary file is left"
         without_file = cluster.cli("backup", "check")
-        assert without_file.returncode == 2 and "needs the FILE" in without_file.stderr
+        assert without_file.returncode == 1 and "no complete backup" in without_file.stdout
 
         ensure_schema(postgres, "test", 2)
         backup.write_bytes(contents[backup][:50_000])  # a damaged backup is still a backup

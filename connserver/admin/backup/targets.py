@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Final, Protocol
+from typing import Final
 
+from connserver.admin.backup.names import Mark
 from connserver.admin.times import format_local_time, parse_past_time
 from connserver.errors import ClusterError
 
@@ -15,15 +16,7 @@ PLUGIN_UPDATES: Final = ("reload", "attach", "detach")
 ACTIONS: Final = (*PLUGIN_UPDATES, "rollback", "deploy", "restore")
 """The first words of labels."""
 NAME_CHARS: Final = 7
-
-
-class Mark(Protocol):
-    """The time just before an action."""
-
-    @property
-    def time(self) -> float: ...
-    @property
-    def label(self) -> str: ...
+DEPLOYMENT_GAP_S: Final = 300
 
 
 def target_time(marks: Sequence[Mark], at: str, before: str, now: float) -> float | None:
@@ -63,7 +56,7 @@ def find_mark(marks: Sequence[Mark], before: str) -> Mark:
     """Return the latest mark with this name, label or action, or the latest `update`. Raises ClusterError."""
     wanted = " ".join(before.lower().split())
     if wanted == "update":
-        matches = [mark for mark in marks if _action(mark) in (*PLUGIN_UPDATES, "deploy")]
+        matches = list(_updates(marks))
     else:
         matches = [mark for mark in marks if wanted in (_action(mark), mark.label.lower(), mark_name(mark))]
     if matches:
@@ -77,6 +70,33 @@ def find_mark(marks: Sequence[Mark], before: str) -> Mark:
         f"these backups have no mark {before!r}; --before takes update, reload, rollback, deploy, restore, "
         "or a name from `cs-cluster backup list`. For a time, use --at"
     )
+
+
+def _updates(marks: Sequence[Mark]) -> Iterator[Mark]:
+    """Yield the first mark of each update, so that no plugin of a deployment stays updated.
+
+    Marks do not say which command set them. A deployment is taken to last until a pause of DEPLOYMENT_GAP_S,
+    a repeated change of one plugin, or any other action.
+    """
+    deployment: list[Mark] = []
+    for mark in marks:
+        action = _action(mark)
+        if action == "deploy":
+            deployment = [mark]
+            yield mark
+        elif action not in PLUGIN_UPDATES:
+            deployment = []
+        elif _continues(deployment, mark):
+            deployment.append(mark)
+        else:
+            deployment = []
+            yield mark
+
+
+def _continues(deployment: list[Mark], mark: Mark) -> bool:
+    if not deployment or mark.time - deployment[-1].time > DEPLOYMENT_GAP_S:
+        return False
+    return all(earlier.label != mark.label for earlier in deployment)
 
 
 def _action(mark: Mark) -> str:

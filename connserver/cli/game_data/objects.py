@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import AbstractContextManager
 
 import click
 
@@ -22,7 +23,9 @@ from connserver.admin.objects import (
 from connserver.cli import output
 from connserver.cli.find import admin
 from connserver.cli.game_data.history import print_history
+from connserver.cli.game_data.past import past_admin, past_options
 from connserver.cli.game_data.time_options import PastTime
+from connserver.cli.host.backup_source import Selection
 from connserver.cli.output import TerminalProgress, echo, json_option, on_one_line, print_json
 from connserver.cli.vocabulary import hidden_alias
 from connserver.cluster.admin_api.base import GameFields
@@ -46,19 +49,21 @@ def object_command() -> None:
 
 @object_command.command("show")
 @click.argument("oid")
+@past_options
 @json_option
 @click.pass_context
-def show_command(context: click.Context, oid: str, as_json: bool) -> None:
-    """Show an object.
+def show_command(context: click.Context, /, oid: str, as_json: bool, **past: str) -> None:
+    """Show an object, as it is now or at a moment in the backups.
 
     OID is an object id (16 hex digits, or partition:local), or KIND:NAME for a named object, as in all
     `object` commands. The id of an entity finds it in any zone.
 
     \b
-    Example:
+    Examples:
       cs-cluster object show 00fe800000000001
+      cs-cluster object show user:ann --before update
     """
-    with admin(context) as cluster:
+    with _reader(context, Selection(**past), quiet=as_json) as cluster:
         stored = _read(cluster, oid)
     # Always JSON: a table would not show an object better.
     print_json(stored, pretty=not as_json)
@@ -77,16 +82,19 @@ object_command.add_command(hidden_alias("get", show_command))
 @click.option(
     "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Objects per page."
 )
+@past_options
 @json_option
 @click.pass_context
 def list_command(
     context: click.Context,
+    /,
     kind: str | None,
     search: str,
     group: int | None,
     after: str,
     limit: int,
     as_json: bool,
+    **past: str,
 ) -> None:
     """List objects by kind, by text search, or both.
 
@@ -99,7 +107,10 @@ def list_command(
     """
     if kind is None and not search:
         raise click.UsageError("specify --kind, --search or both")
-    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+    selection = Selection(**past)
+    if group is not None and any(selection):
+        raise click.UsageError("--group applies only to the running cluster; leave it out to read a backup")
+    with _reader(context, selection, quiet=as_json) as cluster, TerminalProgress(quiet=as_json) as progress:
         page = list_objects(cluster, kind or "", search, after, limit, group=group)
         while page.next and not page.rows and not as_json:
             progress.show(f"searching partition {partition_of(parse_oid(page.next)):,} of {PARTITIONS:,}")
@@ -230,6 +241,11 @@ def history_command(context: click.Context, oid: str, at: str | None, limit: int
     with admin(context) as cluster:
         history = object_history(cluster, oid, at, limit)
     print_history(history, as_json=as_json)
+
+
+def _reader(context: click.Context, selection: Selection, *, quiet: bool) -> AbstractContextManager[Admin]:
+    """Open the selected moment, or else connect to the running cluster."""
+    return past_admin(context, selection, quiet=quiet) if any(selection) else admin(context)
 
 
 def _read(cluster: Admin, oid: str) -> StoredObject:

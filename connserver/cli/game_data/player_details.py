@@ -7,30 +7,40 @@ from collections.abc import Iterator
 
 import click
 
+from connserver.admin.objects import get_object
 from connserver.admin.players.details import PenaltyRow, PlayerDetails, list_payments, show_user
 from connserver.cli.find import admin
 from connserver.cli.game_data.history import print_changes
+from connserver.cli.game_data.past import past_admin, past_options
 from connserver.cli.game_data.time_options import readable_time
 from connserver.cli.game_data.user_argument import choose_user, login_option
+from connserver.cli.host.backup_source import Selection
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.cluster.admin_api.base import json_default, to_document
-from connserver.errors import ConnServerError
+from connserver.errors import ConnServerError, NotFound
 
 
 @click.command("show")
 @click.argument("user", metavar="NAME")
 @login_option
+@past_options
 @json_option
 @click.pass_context
-def show_command(context: click.Context, user: str, is_login: bool, as_json: bool) -> None:
+def show_command(context: click.Context, /, user: str, is_login: bool, as_json: bool, **past: str) -> None:
     """Show a player's names, bans, mutes, linked identities, avatars and payments.
 
     Payments other than those of `Purchases` are listed only if `history_days` is set under [storage].
 
+    With --at, --before or --from, it reads the backups instead, and also prints the player's objects.
+
     \b
-    Example:
+    Examples:
       cs-cluster user show alice
+      cs-cluster user show alice --at "yesterday 18:30"
     """
+    if any(selection := Selection(**past)):
+        _show_past(context, selection, user, is_login=is_login, as_json=as_json)
+        return
     with admin(context) as cluster:
         details = show_user(cluster, choose_user(cluster, user, is_login=is_login))
         if not as_json:
@@ -48,6 +58,29 @@ def show_command(context: click.Context, user: str, is_login: bool, as_json: boo
     elif payments is not None and payments.changes:
         echo("\nThe latest payments:" if payments.more else "\nPayments:")
         print_changes(payments.changes)
+
+
+def _show_past(
+    context: click.Context, selection: Selection, user: str, *, is_login: bool, as_json: bool
+) -> None:
+    with past_admin(context, selection, quiet=as_json) as past:
+        try:
+            details = show_user(past, choose_user(past, user, is_login=is_login))
+        except NotFound:
+            raise NotFound(
+                f"there was no user {user} at that moment; try the login name, or another moment"
+            ) from None
+        objects = {stored.oid: stored for stored in past.objects_of(details.player.user)}
+        objects |= {avatar.oid: get_object(past, avatar.oid) for avatar in details.avatars}
+    if as_json:
+        print_json({**to_document(details), "payments": None, "objects": [*objects.values()]})
+        return
+    for title, text in _describe(details):
+        if title != "client":  # nobody is connected to a backup
+            echo(f"{title:<14}{on_one_line(text)}")
+    echo("\nObjects:")
+    for stored in objects.values():
+        print_json(stored, pretty=False)
 
 
 def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:

@@ -7,22 +7,35 @@ from typing import TYPE_CHECKING
 
 import click
 
+from connserver.cli import output
 from connserver.cli.find import load
+from connserver.cli.host.backup_source import Selection, config_for, private_folder, selected_file
+from connserver.cli.host.moments import moment_options
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
-from connserver.errors import ConnServerError
+from connserver.util.quantities import counted, data_size
 
 if TYPE_CHECKING:
     from connserver.admin.backup.extract import ExtractedBackup
+    from connserver.admin.backup.verify import BackupContents
 
 
 @click.command("backup")
-@click.argument("words", nargs=-1, required=True, metavar="[check|extract] FILE")
+@click.argument("words", nargs=-1, required=True, metavar="FILE | list|check|extract [SOURCE]")
 @click.option("--history", is_flag=True, help="Include the change history, which can be large.")
 @click.option("--no-web-files", is_flag=True, help="Leave out the web files.")
+@click.option("--all", "shows_all", is_flag=True, help="With list: show every period and mark.")
+@moment_options
 @json_option
 @click.pass_context
 def backup_command(
-    context: click.Context, words: tuple[str, ...], history: bool, no_web_files: bool, as_json: bool
+    context: click.Context,
+    /,
+    words: tuple[str, ...],
+    history: bool,
+    no_web_files: bool,
+    shows_all: bool,
+    as_json: bool,
+    **moment: str,
 ) -> None:
     """Write a backup to FILE: all objects, users and rooms, the plugin code, the settings and the web files.
 
@@ -33,36 +46,70 @@ def backup_command(
     Only you can read the file. An earlier backup in FILE is replaced once the new one is complete; any other
     file is never overwritten. If FILE is a directory, the backup gets a new file in it.
 
-    `backup check FILE` verifies a backup by reading every object in it, and summarises its contents.
-    `backup extract FILE` writes its cluster.toml, plugin directories and web files, except those that exist.
+    SOURCE is a directory or an rclone REMOTE:PATH with scheduled backups.
+
+    `backup list [SOURCE|USER@HOST]` shows the moments that can be restored, by default on this machine.
+
+    `backup check [SOURCE|FILE]` verifies every file, and exits with status 1 if one is damaged or missing.
+
+    `backup extract SOURCE|FILE` writes the cluster.toml, plugin directories and web files of a backup, except
+    those that exist. --at and --before select its moment.
 
     \b
     Examples:
       cs-cluster backup game.backup
       cs-cluster backup --history /srv/backups/
+      cs-cluster backup list root@example.com
       cs-cluster backup check game.backup
     """
+    selection = Selection(**moment)
+    if (selection.at or selection.before) and words[0] != "extract":
+        raise click.UsageError("--at and --before apply only to `backup extract`")
+    if words == ("list",) and not shows_all and (history or no_web_files or _script_writes_list()):
+        echo(
+            "Writing a backup to ./list. To list the backups instead, run `cs-cluster backup list --all`.",
+            err=True,
+        )
+        words = ("./list",)
     match words:
+        case ["list", *rest]:
+            from connserver.cli.host.backup_list import print_backups
+
+            print_backups(context, rest, selection.cluster_id, shows_all=shows_all, as_json=as_json)
         case ["check"]:
-            raise click.UsageError(
-                "`backup check` needs the FILE to verify; to write a backup named check, write ./check"
-            )
-        case ["check", file]:
-            _verify(Path(file), _configured_name(context), as_json=as_json)
+            _check(context, "", selection.cluster_id, as_json=as_json)
+        case ["check", source] if source:
+            _check(context, source, selection.cluster_id, as_json=as_json)
         case ["extract"]:
             raise click.UsageError(
-                "`backup extract` needs the FILE to read; to write a backup named extract, write ./extract"
+                "`backup extract` needs the FILE to read, or a directory or remote; to write a backup named "
+                "extract, write ./extract"
             )
-        case ["extract", file]:
-            result = extract_missing(context, Path(file), adapt=False, quiet=as_json)
-            if as_json:
-                print_json(result)
-            elif not result.written:
-                echo(f"Nothing was written: {file} has nothing that is missing here.")
-        case [file]:
+        case ["extract", source] if source:
+            _extract(context, selection._replace(source=source), as_json=as_json)
+        case [file] if not shows_all and not selection.cluster_id:
             _back_up(context, file, history=history, web_files=not no_web_files, as_json=as_json)
         case _:
-            raise click.UsageError("specify one FILE, `check FILE` or `extract FILE`")
+            raise click.UsageError("specify one FILE, `list [SOURCE]`, `check [SOURCE]` or `extract SOURCE`")
+
+
+def _script_writes_list() -> bool:
+    """Up to 0.7.0, `backup list` wrote to ./list. A script that has done so must keep getting its backups."""
+    return not output.at_terminal() and Path("list").exists()
+
+
+def _extract(context: click.Context, selection: Selection, *, as_json: bool) -> None:
+    from msgspec.structs import replace
+
+    with private_folder() as scratch:
+        file = selected_file(selection, config_for(context, selection.source), scratch, quiet=as_json)
+        result = extract_missing(context, file, adapt=False, quiet=as_json)
+    if file.parent == scratch:
+        result = replace(result, file=selection.source)
+    if as_json:
+        print_json(result)
+    elif not result.written:
+        echo(f"Nothing was written: {selection.source} has nothing that is missing here.")
 
 
 def extract_missing(
@@ -98,6 +145,34 @@ def _back_up(
         echo(f"{backup.file} has the game data of {backup.cluster} {when}. Later changes are not in it.")
 
 
+def _check(context: click.Context, source: str, cluster_id: str, *, as_json: bool) -> None:
+    from connserver.admin.backup.listing import narrow_to
+    from connserver.admin.backup.repository import is_repository, open_repository
+    from connserver.admin.backup.verify_chain import verify_repository
+
+    config = config_for(context, source)
+    cluster = config.cluster.name if config else ""
+    if source and not is_repository(source):
+        _verify(Path(source), cluster, as_json=as_json)
+        return
+    with TerminalProgress(quiet=as_json) as progress:
+        repository = open_repository(source, config)
+        progress.show(f"listing {repository.location}")
+        catalog = repository.catalog(cluster)
+        check = verify_repository(repository, narrow_to(catalog, cluster_id), progress)
+    if as_json:
+        print_json(check)
+    else:
+        verdict = counted(len(check.problems), "problem") if check.problems else "no problems"
+        echo(f"{check.location}: {counted(check.files, 'file')}, {data_size(check.size_bytes)}, {verdict}.")
+        for problem in check.problems:
+            echo(f"  {problem}")
+        if check.newest is not None:
+            _print_contents("The newest moment that can be restored", check.newest)
+    if check.problems:
+        context.exit(1)
+
+
 def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
     from connserver.admin.backup.origin import describe_backup
     from connserver.admin.backup.verify import verify_backup
@@ -107,9 +182,14 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
     if as_json:
         print_json(contents)
         return
+    _print_contents(f"{file} is readable. It", contents)
+    echo(describe_backup(file))
+
+
+def _print_contents(subject: str, contents: BackupContents) -> None:
     plugins = ", ".join(f"{name} {version}" for name, version in contents.plugins.items()) or "no plugins"
     kinds = "".join(f"\n  {kind}: {count:,}" for kind, count in contents.objects.items())
-    echo(f"{file} is readable. It has the game data of {contents.cluster} with {plugins}:")
+    echo(f"{subject} has the game data of {contents.cluster} with {plugins}:")
     echo(f"  rooms: {contents.rooms:,}\n  sessions: {contents.sessions:,}{kinds}")
     if contents.damaged:
         echo(f"  {contents.damaged:,} objects were already damaged when it was written, and cannot be read")
@@ -120,15 +200,6 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
         )
     else:
         echo("It has no settings and no web files, because an earlier release wrote it.")
-    echo(describe_backup(file))
-
-
-def _configured_name(context: click.Context) -> str:
-    """Return the name of the selected cluster, or "": `backup check` also works without one."""
-    try:
-        return load(context).cluster.name
-    except ConnServerError:
-        return ""
 
 
 @click.command("dump", hidden=True)

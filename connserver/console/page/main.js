@@ -1,6 +1,7 @@
 /* The entry point: logs in, polls the cluster's state once a second, and renders the page for the current route. */
 
 import { call, logIn, may, session } from "./api.js";
+import { Backups } from "./backups.js";
 import { address, watchAddress, live, question } from "./cells.js";
 import { Capacity } from "./capacity.js";
 import { Progress } from "./changes.js";
@@ -37,6 +38,7 @@ const PAGES = {
   failures: ["Failures", Failures, Incident, "incident.list"],
   capacity: ["Capacity", Capacity, null, "resources"],
   changes: ["Changes", Progress, null, "live"],
+  backups: ["Backups", Backups, null, "backup.list"],
   drill: ["Drill", Drill, null, "drill"],
 };
 const HIDDEN = { undo: ["Undo", Undo, null, "undo.plan"], logs: ["Logs", Logs, null, "logs"] };

@@ -32,11 +32,16 @@ export const duration = (ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms /
 /** ["a", "b", "c"] → "a, b and c" */
 export const listed = (words) => [words.slice(0, -1).join(", "), ...words.slice(-1)].filter(Boolean).join(" and ");
 
+/** 200 → "3 minutes" */
+export const age = (seconds) => {
+  const [unit, step] = STEPS.find(([, step]) => seconds >= step) ?? ["second", 1];
+  return count(Math.floor(seconds / step), unit);
+};
+
 /** How long ago a time was, such as "3 minutes ago". */
 export const ago = (iso, now = Date.now()) => {
   const seconds = Math.max(0, (now - Date.parse(iso)) / 1000);
-  const [unit, step] = STEPS.find(([, step]) => seconds >= step) ?? [];
-  return unit ? `${count(Math.floor(seconds / step), unit)} ago` : "just now";
+  return seconds >= 60 ? `${age(seconds)} ago` : "just now";
 };
 
 /** A time of today as "14:05:09", an earlier one as "22 Dec, 14:05:09", in the time zone of the browser. */

@@ -36,10 +36,11 @@ def get_object(dispatcher: Dispatcher, oid: int) -> StoredObject:
     image = dispatcher.store.image(oid)
     if image is None:
         raise ClientError("not_found", f"there is no object {format_oid(oid)}")
-    return _describe(image, Masking.of(dispatcher.plugins.kinds))
+    return describe_object(image, Masking.of(dispatcher.plugins.kinds))
 
 
-def _describe(image: Image, masking: Masking) -> StoredObject:
+def describe_object(image: Image, masking: Masking) -> StoredObject:
+    """Return an image as operators may see it."""
     fields, is_damaged = _fields(image)
     name = fields.pop(NAME, "")
     return StoredObject(
@@ -82,7 +83,7 @@ def list_objects(
                 break
         else:
             last = None
-    rows = [_describe(image, masking) for image in matches[:limit]]
+    rows = [describe_object(image, masking) for image in matches[:limit]]
     return ObjectPage(rows, next="" if last is None else format_oid(last))
 
 

@@ -199,6 +199,18 @@ PLUGINS = rows(
         for node in NODES
     ),
 )
+RESTORE_POINTS = {
+    "needs_cluster_id": False,
+    "periods": rows(
+        "start end moments resolution",
+        (1_797_300_000, 1_797_732_000, 121, "hour"),
+        (1_797_732_010, 1_797_904_800.4, 17_280, "step"),
+    ),
+    "marks": rows(
+        "name label time moment",
+        *((f"{at:07x}", "reload gems", 1_797_900_000 + at, 1_797_900_000 + at) for at in range(500)),
+    ),
+}
 CAPACITY = {
     "nodes": rows(
         "node log_bytes log_limit_bytes disk_free_bytes disk_bytes memory_free_bytes memory_bytes error",
@@ -226,6 +238,7 @@ METHODS = rows(
 WHAT = "match.take of plugin gems 1.0 failed; ValueError: list.remove(x): x not in list"
 
 ANSWERS: dict[str, Callable[[Json], Json]] = {
+    "backup.list": lambda _: RESTORE_POINTS,
     "resources": lambda _: CAPACITY,
     "method.list": lambda _: {"methods": METHODS},
     "user.list": listed(player, "player-", PLAYERS, "users"),

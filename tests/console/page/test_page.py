@@ -462,3 +462,16 @@ def test_the_page_reports_that_the_console_has_stopped(tab: Tab, console: Canned
     tab.sees("The cluster is not responding")
     console.refusals["live"] = 401, "the login has expired"
     tab.sees("You are not logged in")
+
+
+def test_backups_are_listed_with_their_commands(tab: Tab, console: CannedConsole) -> None:
+    ages = {"local_age_s": 4.2, "offsite_age_s": 7_300, "has_remote": True, "is_offsite_continuous": False}
+    console.status["backups"] = ages
+    go(tab, "#/backups")
+    for text in ("Local: 4 seconds old", "Off-site: 2 hours old", "copy_mode", "490 earlier ones"):
+        tab.sees(text)
+    tab.sees("cs-cluster restore --at 2026-12-22T02:00:01Z")
+    tab.run("navigator.clipboard.writeText = async (text) => { window.copied = text; }")
+    tab.press("Copy cs-cluster restore --before 00001f3")
+    tab.sees("The command was copied.")
+    assert tab.run("window.copied") == "cs-cluster restore --before 00001f3"

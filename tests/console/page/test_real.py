@@ -50,6 +50,7 @@ def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
             ("Failures", "No incidents."),
             ("Capacity", "chat.join"),
             ("Changes", "No changes in progress."),
+            ("Backups", "No backups yet."),
             ("Players", "Hanna"),
         ):
             tab.press(page)

@@ -120,3 +120,13 @@ def test_the_option_pins_the_zone_and_refuses_an_empty_value() -> None:
     assert CliRunner().invoke(command, []).output == "['', '']\n"
     assert "2025-07-01T12:05:00+00:00" in CliRunner().invoke(command, ["--at", "2025-07-01 14:05"]).output
     assert "it is empty" in CliRunner().invoke(command, ["--at", ""]).output
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [([], 0), (["rollback chat"], 0), (["reload chat"], 3), (["restore", "reload bank"], 4)],
+)
+def test_the_reloads_of_a_deployment_are_one_update(later: list[str], expected: int) -> None:
+    labels = ["deploy", "reload shop", "reload chat", *later]
+    marks = [SimpleNamespace(time=index, label=label) for index, label in enumerate(labels)]
+    assert target_time(marks, "", "update", NOW) == expected

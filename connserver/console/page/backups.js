@@ -1,0 +1,87 @@
+/* The backups page: how recent the backups are, and the moments to which the game can return. */
+
+import { Answer } from "./answer.js";
+import { live, notify } from "./cells.js";
+import { Subscribe, html, Message } from "./html.js";
+import { Table } from "./table.js";
+import { age, count, formatTime } from "./words.js";
+
+const POLL_MS = 30_000;
+const SHOWN_ROWS = 10;
+const NOTABLE_GAP_S = 60;
+const MOMENT_NOUNS = { step: "step", hour: "hourly moment", full: "full backup" };
+
+/** Rounds up, because `--at` with an earlier time would select the moment before this one. */
+const isoTime = (seconds) => new Date(Math.ceil(seconds) * 1000).toISOString().replace(".000", "");
+const localTime = (seconds) => formatTime(isoTime(seconds));
+const dataAge = (seconds) => (seconds === null ? "unknown" : `${age(seconds)} old`);
+
+const Ages = ({ ages }) => html`
+  <section aria-labelledby="ages">
+    <h2 id="ages">Newest saved data</h2>
+    <p>Local: <strong>${dataAge(ages.local_age_s)}</strong></p>
+    ${ages.has_remote
+      ? html`<p>Off-site: <strong>${dataAge(ages.offsite_age_s)}</strong></p>`
+      : html`<p>Off-site: <strong>none</strong>, because <code>copy_to</code> is not set</p>`}
+    ${ages.offsite_age_s !== null && !ages.is_offsite_continuous && html`
+      <p class="hint">Only full backups go off-site. For every change, set <code>copy_mode = "continuous"</code>.</p>`}
+  </section>`;
+
+const Command = ({ text }) => {
+  const copy = async ({ currentTarget }) => {
+    try {
+      await navigator.clipboard.writeText(text);
+      notify("The command was copied.");
+    } catch {  // a page without HTTPS has no clipboard
+      getSelection().selectAllChildren(currentTarget.previousElementSibling);
+      notify("The command is selected, so that you can copy it.");
+    }
+  };
+  return html`<span><code>${text}</code> <button type="button" aria-label=${`Copy ${text}`} onClick=${copy}>Copy</button></span>`;
+};
+
+const NewestFirst = ({ title, head, rows }) => {
+  const sorted = [...rows].reverse();
+  const earlier = sorted.slice(SHOWN_ROWS);
+  return rows.length > 0 && html`
+    <section aria-label=${title}>
+      <h2>${title}</h2>
+      <${Table} caption=${`${title}, newest first`} head=${head} rows=${sorted.slice(0, SHOWN_ROWS)} />
+      ${earlier.length > 0 && html`
+        <details>
+          <summary>${count(earlier.length, "earlier one")}</summary>
+          <${Table} caption=${`${title}, continued`} head=${head} rows=${earlier} />
+        </details>`}
+    </section>`;
+};
+
+const RestorePoints = ({ points: { periods, marks, needs_cluster_id: needsId } }) => {
+  if (!periods.length) {
+    return html`<p class="empty"><${Message} text=${"No backups yet. They are written if `every_hours` is set under `[backup]`."} /></p>`;
+  }
+  const command = (row, option) => {
+    const game = needsId ? ` --cluster-id ${row.cluster_id}` : "";
+    return html`<${Command} text=${`cs-cluster restore ${option}${game}`} />`;
+  };
+  const markRow = (mark) => {
+    const gap = mark.time - mark.moment > NOTABLE_GAP_S ? ` (restores ${localTime(mark.moment)})` : "";
+    return { key: mark.name, cells: [mark.label, localTime(mark.time) + gap, command(mark, `--before ${mark.name}`)] };
+  };
+  const periodRow = (period) => ({
+    key: `${period.cluster_id} ${period.start}`,
+    cells: [
+      count(period.moments, MOMENT_NOUNS[period.resolution]), localTime(period.start), localTime(period.end),
+      command(period, `--at ${isoTime(period.end)}`),
+    ],
+  });
+  return html`
+    <${NewestFirst} title="Marks" head=${["change", "time", "to return to just before it"]} rows=${marks.map(markRow)} />
+    <${NewestFirst} title="Moments" head=${["kept", "from", "to", "to return to the last one"]} rows=${periods.map(periodRow)} />
+    <p class="hint">Times are in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.</p>
+    <p class="hint">Run a command on the server, or add <code>USER@HOST</code> after <code>restore</code>. It asks first.</p>`;
+};
+
+export const Backups = () => html`
+  <h1 tabindex="-1">Backups</h1>
+  <${Subscribe} cell=${live}>${({ status }) => status?.backups && html`<${Ages} ages=${status.backups} />`}<//>
+  <${Answer} operation="backup.list" with=${{}} every=${POLL_MS}>${(points) => html`<${RestorePoints} points=${points} />`}<//>`;

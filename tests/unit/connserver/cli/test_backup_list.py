@@ -1,0 +1,76 @@
+"""What `cs-cluster backup list` prints, and when it still writes a backup."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+from click.testing import CliRunner
+
+from connserver.admin.backup.series import Series
+from connserver.cli import group
+from connserver.errors import ClusterError
+
+START = 1_700_000_000
+SERIES = Series("game", "n1", "0123abcd")
+
+
+@pytest.fixture(autouse=True)
+def backups(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("cluster.toml").write_text(
+        '[cluster]\nname = "game"\n[[nodes]]\nname = "n1"\ngateways = ["127.0.0.1:9000"]\n'
+    )
+    Path("saved", SERIES.folder).mkdir(parents=True)
+    Path("saved", SERIES.name(START)).touch()
+    for second in range(-5, 500):
+        Path("saved", SERIES.mark_name(1000 * (START + second), "reload game")).touch()
+
+
+def run(*words: str) -> str:
+    return CliRunner().invoke(group, ["backup", *words], catch_exceptions=False).output
+
+
+def test_the_list_is_short_and_has_only_marks_that_can_be_restored():
+    marks = json.loads(run("list", "saved", "--json"))["marks"]
+    assert [mark["moment"] for mark in marks] == [START] * 500
+    text = run("list", "saved")
+    assert len(text.splitlines()) < 20
+    assert "490 more since" in text
+    assert f"--before {marks[-1]['name']}" in text
+    assert "reload game, restores 2023-11-1" in text
+    assert run("list", "saved", "--all").count("reload game") == 500
+
+
+def test_unrelated_game_data_is_listed_with_its_ids():
+    Path("saved", Series("game", "n1", "ffff0000").name(START + 9)).touch()
+    text = run("list", "saved")
+    assert "cluster ID ffff0000" in text
+    assert "--from saved --cluster-id ID" in text
+    assert "Marks" not in run("list", "saved", "--cluster-id", "ffff0000")
+    with pytest.raises(ClusterError, match="no game data with the ID ffff0001"):
+        run("list", "saved", "--cluster-id", "ffff0001")
+
+
+def test_a_server_is_asked_with_words_that_it_accepts():
+    def ask_server(server, cluster, words):
+        assert json.loads(run(*words[1:], "--json"))["periods"] == []
+        return json.loads(run("list", "saved", "--json"))
+
+    with patch("connserver.admin.deploy.remote_command.ask_server", ask_server):
+        assert "restore root@example.com --at TIME -- -p 22`" in run(
+            "list", "root@example.com", "--", "-p", "22"
+        )
+
+
+def test_a_script_that_has_written_a_backup_named_list_still_does():
+    with patch("connserver.cli.host.backup._back_up") as back_up:
+        assert "no backups yet" in run("list")
+        Path("list").touch()
+        assert "no backups yet" in run("list", "--all")
+        assert "apply only to" in run("past.backup", "--at", "2h")
+        assert not back_up.called
+        run("list")
+        assert back_up.call_args.args[1] == "./list"
