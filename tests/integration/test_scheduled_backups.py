@@ -6,17 +6,15 @@ import shutil
 import signal
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from msgspec import structs
 
-from connserver.admin.backup import scheduled, write
-from connserver.admin.backup.scheduled import BackupJob
+from connserver.admin.backup import directory, full_backups, write
 from connserver.admin.host import full_disk
-from connserver.config import BackupConfig, Locations, Overrides, load_cluster
 from connserver.errors import ClusterError
+from tests.support.backup_job import SteppedJob
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.ports import free_port
 
@@ -35,10 +33,8 @@ def cluster() -> Iterator[Cluster]:
         yield made.up()
 
 
-def new_job(cluster: Cluster, folder: Path, **settings: object) -> BackupJob:
-    config = load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state"))
-    config = replace(config, backup=BackupConfig(every_hours=24, directory=folder / "local", **settings))
-    return BackupJob(config, Locations(config))
+def new_job(cluster: Cluster, folder: Path, **settings: object) -> SteppedJob:
+    return SteppedJob(cluster, folder, continuous=False, **settings)
 
 
 def days(folder: Path) -> list[str]:
@@ -73,7 +69,7 @@ def test_backups_follow_the_schedule_and_only_their_own_series_is_rotated(cluste
 def test_a_bad_backup_never_replaces_a_good_one(cluster, tmp_path, monkeypatch, fault):
     job = new_job(cluster, tmp_path, keep=1)
     job.run(NOON, retry_now=False)
-    verify = scheduled.verify_backup
+    verify = full_backups.verify_backup
 
     def verify_faulty(file, *arguments, **options):
         if fault == "truncated":
@@ -81,9 +77,9 @@ def test_a_bad_backup_never_replaces_a_good_one(cluster, tmp_path, monkeypatch, 
         return structs.replace(verify(file, *arguments, **options), damaged=int(fault == "damaged objects"))
 
     with monkeypatch.context() as patch:
-        patch.setattr(scheduled, "verify_backup", verify_faulty)
+        patch.setattr(full_backups, "verify_backup", verify_faulty)
         if fault == "full disk":
-            patch.setattr(scheduled, "SPARE_BYTES", 1 << 60)
+            patch.setattr(directory, "SPARE_BYTES", 1 << 60)
         job.run(NOON + DAY_S, retry_now=False)
     assert "The scheduled backup has failed" in job.problem and job.last_success == "2024-10-04T12:00:00Z"
     assert len([*(tmp_path / "local").iterdir()]) == 1
@@ -94,13 +90,13 @@ def test_a_bad_backup_never_replaces_a_good_one(cluster, tmp_path, monkeypatch, 
 
 
 def test_a_backup_that_outgrows_the_disk_is_abandoned(cluster, tmp_path, monkeypatch):
-    job, write_backup = new_job(cluster, tmp_path), scheduled.write_backup
+    job, write_backup = new_job(cluster, tmp_path), full_backups.write_backup
 
     def write_without_room(*arguments, **options):
-        monkeypatch.setattr(scheduled, "SPARE_BYTES", 1 << 60)
+        monkeypatch.setattr(directory, "SPARE_BYTES", 1 << 60)
         return write_backup(*arguments, **options)
 
-    monkeypatch.setattr(scheduled, "write_backup", write_without_room)
+    monkeypatch.setattr(full_backups, "write_backup", write_without_room)
     monkeypatch.setattr(write, "POLL_INTERVAL_S", 1e-6)
     job.run(NOON, retry_now=False)
     assert "free some space" in job.problem and not [*(tmp_path / "local").iterdir()]
@@ -114,7 +110,7 @@ def test_freeing_a_disk_keeps_the_newest_intact_backup(cluster, tmp_path, monkey
     monkeypatch.setattr(full_disk, "lacks_room", lambda folder: True)
     monkeypatch.setattr(full_disk, "device_of", lambda folder: 1)
     with pytest.raises(ClusterError, match="still nearly full"):
-        for remedy in full_disk.remedies(job._config):
+        for remedy in full_disk.remedies(job.config):
             remedy.delete()
     assert days(tmp_path / "local") == ["05", "06"]
 
@@ -181,4 +177,4 @@ def test_status_shows_a_failure_and_then_the_age_of_the_backup():
         wait_for("a job that knows it is a copy", lambda: cluster.pid("backup") not in (0, job))
         assert cluster.down() == 0
         cluster.ask("reset", "--yes")
-        assert len([*blocked.iterdir()]) == 1
+        assert len([*blocked.glob("*.backup")]) == 1

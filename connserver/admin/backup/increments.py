@@ -36,6 +36,7 @@ class Step(NamedTuple):
     names: list[str]
     lag_s: float
     starts_over: bool
+    has_marks: bool = False
 
 
 def last_position(directory: BackupDirectory) -> Position | None:
@@ -78,7 +79,9 @@ def write_step(
             connection.execute("COMMIT")
     marks = [directory.write_mark(position, text) for position, text in cut.labels.items()]
     starts_over = header.first == header.last
-    return Step(Position(header.chain, header.last), [name, *marks], cut.lag_s, starts_over)
+    return Step(
+        Position(header.chain, header.last), [name, *marks], cut.lag_s, starts_over, has_marks=bool(marks)
+    )
 
 
 def _while_space_lasts(rows: Iterable[Row], directory: BackupDirectory) -> Iterator[Row]:

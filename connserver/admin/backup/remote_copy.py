@@ -66,7 +66,7 @@ class RemoteCopy:
             return
         paths = [self.location, str(directory.absolute())]
         # The files have their own checksums, and one that is damaged must not fail the others.
-        options = ("--transfers=6", "--ignore-checksum")
+        options = ("--transfers=6", "--retries=3", "--ignore-checksum")
         with ThreadPoolExecutor(1) as pool:
             copying = pool.submit(self._run, "copy", *options, paths=paths, names=names)
             while wait([copying], PROGRESS_INTERVAL_S).not_done:
@@ -141,7 +141,9 @@ class RemoteCopy:
 def _is_undecryptable(errors: str) -> bool:
     """Whether all errors are those of damaged files behind a `crypt` remote, which then count as missing."""
     lines = [line for line in errors.splitlines() if "Failed to copy" in line]
-    return bool(lines) and all(re.search("decrypted block|encrypted|block header", line) for line in lines)
+    return bool(lines) and all(
+        re.search("decrypted block|encrypted|block header|unexpected EOF", line) for line in lines
+    )
 
 
 def _output(result: subprocess.CompletedProcess[str]) -> str:

@@ -82,6 +82,8 @@ class Backups:
         if step.starts_over:
             self._fulls.has_base = False
             self._taking.wake()
+        if step.has_marks:  # the command that set the mark has written a step of its own
+            self._copying.wake()
         self._offsite.enqueue(step.names)
         self._sending.wake()
 

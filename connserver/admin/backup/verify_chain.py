@@ -50,7 +50,7 @@ def verify_repository(repository: Repository, catalog: Catalog, progress: Progre
                 except DamagedFile as error:
                     damaged[entry.name] = str(error).replace(str(folder), repository.location)
     intact = catalog.without(damaged)
-    problems = list(_gaps(catalog))
+    problems = list(missing_files(catalog))
     if damaged:  # a running game removes expired files meanwhile
         remaining = repository.catalog(catalog.entries[0].cluster).names
         problems += [problem for name, problem in damaged.items() if name in remaining]
@@ -79,7 +79,7 @@ def _verify(folder: Path, entry: Entry) -> int:
     return (folder / entry.name).stat().st_size
 
 
-def _gaps(catalog: Catalog) -> Iterator[str]:
+def missing_files(catalog: Catalog) -> Iterator[str]:
     """Describe the files that others refer to, but that are not there."""
     for base in catalog.bases:
         if base.full not in catalog.names:

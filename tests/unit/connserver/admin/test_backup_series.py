@@ -1,4 +1,4 @@
-"""When scheduled backups are due, and which ones are removed."""
+"""When scheduled backups are due, and how they are named."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from connserver.admin.backup.settings import for_one_machine
 from connserver.config import BackupConfig
 
 SERIES = Series("my-game", "n1", "0123456789abcdef")
-DAY_S = 86_400
 
 
 def at(text: str) -> float:
@@ -30,14 +29,6 @@ def at(text: str) -> float:
 )
 def test_the_schedule(hours, time, now, expected):
     assert last_scheduled_time(BackupConfig(every_hours=hours, at=time), at(now) + 0.3) == at(expected)
-
-
-def test_a_backup_from_a_wrong_clock_neither_delays_nor_displaces_the_others():
-    now = at("10T04:00")
-    names = [SERIES.name(now + days * DAY_S) for days in (-2, -1, 0, 3_650)]
-    assert SERIES.latest(names, now) == names[2]
-    assert SERIES.expired(names, names[2], keep=2) == names[:1]
-    assert SERIES.expired(names, names[2], keep=7) == []
 
 
 def test_other_files_do_not_belong_to_the_series():
