@@ -34,7 +34,7 @@ import msgpack
 import psutil
 from side_by_side import cs_cluster, healthy_status
 
-from connserver.admin.backup.continuous import STEP_INTERVAL_S
+from connserver.admin.backup.job.continuous import STEP_INTERVAL_S
 from connserver.client import Client
 from connserver.storage.increment_file import DamagedFile, read_increment
 from connserver.storage.lock import LOCK_FILE, holder

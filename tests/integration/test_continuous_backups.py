@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from connserver.admin.backup import housekeeping
+from connserver.admin.backup.job import housekeeping
 from connserver.admin.backup.repository import open_repository
 from connserver.admin.backup.verify_chain import verify_repository
 from connserver.admin.backup.write import wait_until_archived

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from connserver.admin.backup import directory, full_backups, write
+from connserver.admin.backup import directory, write
+from connserver.admin.backup.job import full_backups
 from connserver.admin.host import full_disk
 from connserver.errors import ClusterError
 from tests.support.backup_job import SteppedJob

@@ -10,13 +10,13 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
-from connserver.admin.backup.activity import Activity
-from connserver.admin.backup.continuous import STEP_INTERVAL_S, ContinuousBackup
 from connserver.admin.backup.directory import BackupDirectory
-from connserver.admin.backup.full_backups import FullBackups
-from connserver.admin.backup.housekeeping import Housekeeping
 from connserver.admin.backup.increments import Step
-from connserver.admin.backup.offsite import OffsiteCopy
+from connserver.admin.backup.job.activity import Activity
+from connserver.admin.backup.job.continuous import STEP_INTERVAL_S, ContinuousBackup
+from connserver.admin.backup.job.full_backups import FullBackups
+from connserver.admin.backup.job.housekeeping import Housekeeping
+from connserver.admin.backup.job.offsite import OffsiteCopy
 from connserver.admin.backup.retention import HOUR_S
 from connserver.admin.copies import is_copy
 from connserver.admin.host.checks.stored_state import stored_cluster_id

@@ -7,12 +7,13 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from connserver.admin.backup import remote_copy, uploader_choice
+from connserver.admin.backup import remote_copy
 from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.job import uploader_choice
+from connserver.admin.backup.job.uploader_choice import COPY_WAIT_S, RESTART_WAIT_S, UploaderChoice
+from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.retention import expired
-from connserver.admin.backup.uploader_choice import COPY_WAIT_S, RESTART_WAIT_S, UploaderChoice
-from connserver.admin.backup.uploads import plan_uploads, wants_increments
 from connserver.config import BackupConfig, ClusterConfig, LocalConfig, NodeConfig
 from connserver.errors import ClusterError
 from tests.support.backup_names import DAY_S, N1, N2, N3, NOON, NamedBackups

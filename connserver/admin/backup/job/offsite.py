@@ -19,16 +19,16 @@ from typing import Final
 from connserver import telemetry
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.directory import BackupDirectory
-from connserver.admin.backup.full_backups import FullBackups
-from connserver.admin.backup.housekeeping import discard_increment, share_of_hour
 from connserver.admin.backup.integrity import verify_increment
+from connserver.admin.backup.job.full_backups import FullBackups
+from connserver.admin.backup.job.housekeeping import discard_increment, share_of_hour
+from connserver.admin.backup.job.rclone_server import RcloneServer
+from connserver.admin.backup.job.uploader_choice import UploaderChoice
+from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
 from connserver.admin.backup.names import CONTINUOUS_FILE, Full, Increment, parse_name
-from connserver.admin.backup.rclone_server import RcloneServer
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.retention import DAY_HOURS, HOUR_S, expired
 from connserver.admin.backup.series import CLOCK_TOLERANCE_S, last_scheduled_time
-from connserver.admin.backup.uploader_choice import UploaderChoice
-from connserver.admin.backup.uploads import plan_uploads, wants_increments
 from connserver.config import ClusterConfig
 from connserver.storage.increment_file import DamagedFile, Position
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from connserver import telemetry
 from connserver.admin.backup.directory import SPARE_BYTES, BackupDirectory
-from connserver.admin.backup.full_backups import FullBackups
 from connserver.admin.backup.increments import MERGE_DELAY_S, merge_steps, unmerged_hours
 from connserver.admin.backup.integrity import verify_increment
+from connserver.admin.backup.job.full_backups import FullBackups
 from connserver.admin.backup.names import FOLDER_SUFFIX
 from connserver.admin.backup.retention import DAY_HOURS, HOUR_S, Window, expired
 from connserver.config import BackupConfig

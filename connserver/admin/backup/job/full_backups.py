@@ -16,9 +16,9 @@ import msgspec
 from connserver import system, telemetry
 from connserver.admin.backup.attachments import source_digests
 from connserver.admin.backup.catalog import Catalog
-from connserver.admin.backup.continuous import ContinuousBackup
 from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.integrity import BaseRecord, hash_file, read_base, verify_base
+from connserver.admin.backup.job.continuous import ContinuousBackup
 from connserver.admin.backup.series import last_scheduled_time
 from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import write_backup
