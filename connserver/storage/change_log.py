@@ -134,7 +134,8 @@ def begin_cut(
         "SELECT position, label FROM connserver_cuts WHERE position >= %s AND label <> ''", (first,)
     )
     tables = {name: _read_table(connection, name) for name in SMALL_TABLES}
-    return Cut(Header(latest.chain, first, last, tables), dict(labels.fetchall()), lag_s)
+    between = tuple(cut.ms for cut in cuts if cut.ms > first)
+    return Cut(Header(latest.chain, first, last, tables, between), dict(labels.fetchall()), lag_s)
 
 
 def changed_rows(connection: BoundedConnection, header: Header) -> Generator[Row, None, None]:

@@ -56,13 +56,22 @@ class SmallTable(msgspec.Struct, frozen=True):
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The rows changed after the position `first` of a chain. They and `tables` are as of `last`."""
+    """The rows changed after the position `first` of a chain. They and `tables` are as of `last`.
+
+    `between` has the positions of all other cuts in that time, including those of other machines.
+    """
 
     chain: str
     first: int
     last: int
     tables: dict[str, SmallTable]
+    between: tuple[int, ...] = ()
     format: int = FORMAT
+
+    @property
+    def positions(self) -> set[int]:
+        """The cuts whose states this increment can continue."""
+        return {self.first, *self.between, self.last}
 
 
 def write_increment(stream: IO[bytes], header: Header, rows: Iterable[Row], level: int = COMPACT) -> None:
@@ -116,7 +125,8 @@ def merge_increments(stream: IO[bytes], files: Sequence[Path], scratch: Path, le
 def _merge(stream: IO[bytes], files: Sequence[Path], level: int) -> None:
     newest_first = [read_increment(file) for file in reversed(files)]
     headers = [header for header, _ in newest_first]
-    merged = msgspec.structs.replace(headers[0], first=min(header.first for header in headers))
+    positions = sorted({position for header in headers for position in header.positions})
+    merged = msgspec.structs.replace(headers[0], first=positions[0], between=tuple(positions[1:-1]))
     rows = heapq.merge(*(rows for _, rows in newest_first), key=itemgetter(0))  # stable
     write_increment(stream, merged, _first_of_each_object(rows), level)
 

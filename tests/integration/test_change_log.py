@@ -75,7 +75,8 @@ class Archive:
         self.play()
         self.cut(directory)  # the dump is later than this cut, so it cannot be restored
         self.play()
-        file = directory.path / directory.series.name(first / 1000)
+        taken_at = self.op  # two backups within a second need different names
+        file = directory.path / directory.series.name(taken_at)
         with file.open("w+b") as stream:
             dump_database(
                 programs_for_server(major_version(self.connection), self.folder, ignore), self.dsn, stream
@@ -84,7 +85,7 @@ class Archive:
                 stream, ClusterConfig(local=LocalConfig(state_dir=self.folder)), Mock(), web_files=False
             )
         self.play()
-        base = directory.series.base_name(chain, first, self.cut(directory).position.ms, first / 1000)
+        base = directory.series.base_name(chain, first, self.cut(directory).position.ms, taken_at)
         (directory.path / base).write_text(f'{{"sha256": "{hash_file(file)}"}}')
 
     def restore(self, directory, time=None):
@@ -130,6 +131,28 @@ def test_a_mark_reaches_other_machines_and_stays_exact_when_its_steps_expire(arc
     archive.cut(archive.n2)
     (mark,) = archive.n2.catalog().marks
     assert mark.label == "reload my-game" and archive.restore(archive.n1, mark.time) == mark.time
+
+
+def test_a_server_that_returns_to_a_snapshot_of_its_disk_does_not_mix_two_futures(archive):
+    local, remote = archive.n1, archive.n2
+    archive.take_full(local)
+    snapshot, tables = local.catalog().names, ("objects", "newer", "connserver_cuts", "connserver_changes")
+    for table in tables:
+        archive.connection.execute(f"CREATE TEMP TABLE saved_{table} AS TABLE {table}")
+    archive.take_full(local)
+    for steps in unmerged_hours(local.catalog(), max(archive.states) + 7_200):
+        merge_steps(local.path, steps)
+    shutil.copytree(local.path, remote.path)
+    abandoned = max(archive.states)
+
+    local.remove(local.catalog().names - snapshot)
+    for table in tables:
+        archive.connection.execute(f"DELETE FROM {table}; INSERT INTO {table} TABLE saved_{table}")
+    archive.play()
+    assert not archive.cut(local).starts_over
+    shutil.copytree(local.path, remote.path, dirs_exist_ok=True)
+    assert archive.restore(remote) == max(archive.states)
+    assert archive.restore(remote, abandoned) == abandoned
 
 
 def test_a_restore_stops_before_an_incomplete_upload(archive):

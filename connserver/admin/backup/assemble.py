@@ -32,18 +32,37 @@ def assemble(
         while True:
             folder = repository.fetch(catalog.files_of(moment), Path(scratch), progress.show)
             try:
-                _write(folder, catalog, moment, file, progress)
-                break
+                unusable = _find_other_branch(folder, catalog, moment)
+                if not unusable:
+                    _write(folder, catalog, moment, file, progress)
+                    break
             except DamagedFile as error:
                 progress.say(f"Warning: {str(error).replace(str(folder), repository.location)}.")
-                catalog = catalog.without({error.path.relative_to(folder).as_posix()})
-                moment = catalog.moment_at(time)
+                unusable = error.path.relative_to(folder).as_posix()
+            catalog = catalog.without({unusable})
+            moment = catalog.moment_at(time)
     progress.show("")
     if moment.time != wanted.time:
         progress.say(
             f"The latest intact moment is {format_time(moment.time)}, not {format_time(wanted.time)}."
         )
     return moment
+
+
+def _find_other_branch(folder: Path, catalog: Catalog, moment: Moment) -> str:
+    """Return the name of a file that is not part of the moment's past, or "".
+
+    A server that was returned to a snapshot of its disk continues its chain without knowing that. The remote
+    then also has the files of the future that was abandoned, and only their cuts tell them apart.
+    """
+    if moment.base is None or moment.end is None:
+        return ""
+    past = {moment.end.last}
+    for increment in reversed(catalog.route(moment)):
+        if increment.last not in past:
+            return increment.name
+        past |= verify_header(folder, increment).positions
+    return "" if moment.base.last in past else moment.full
 
 
 def _write(folder: Path, catalog: Catalog, moment: Moment, file: Path, progress: Progress) -> None:
@@ -53,8 +72,6 @@ def _write(folder: Path, catalog: Catalog, moment: Moment, file: Path, progress:
     progress.show(f"verifying {moment.full}")
     verify_base(folder, moment.full, moment.base)
     route = catalog.route(moment)
-    for increment in route:
-        verify_header(folder, increment)
     with replacing(file) as stream, full.open("rb") as source:
         if not route:
             shutil.copyfileobj(source, stream, CHUNK_BYTES)

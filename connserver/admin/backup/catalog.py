@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import groupby
+from math import inf
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -108,9 +109,11 @@ class Catalog:
         Without an ID, raises ClusterError if there is a choice: the newest backup may be that of a server
         which was started empty by mistake.
         """
-        replaced = {mark.cluster_id for mark in self.marks if mark.label == RESTORE}
+        replaced = {mark.cluster_id: mark.time for mark in self.marks if mark.label == RESTORE}
         if cluster_id:
-            chosen = {cluster_id[:ID_CHARS], *replaced}
+            short_id = cluster_id[:ID_CHARS]
+            ended = replaced.get(short_id, inf)
+            chosen = {short_id, *(each for each, time in replaced.items() if time < ended)}
             return Catalog((entry for entry in self.entries if entry.cluster_id in chosen), self.location)
         candidates = [each for each in self.cluster_ids if each not in replaced]
         if len(candidates) > 1:

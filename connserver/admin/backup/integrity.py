@@ -9,7 +9,7 @@ import msgspec
 
 from connserver.admin.backup.names import Base, Increment
 from connserver.errors import ConnServerError
-from connserver.storage.increment_file import DamagedFile, read_increment, verify_checksum
+from connserver.storage.increment_file import DamagedFile, Header, read_increment, verify_checksum
 
 
 class BaseRecord(msgspec.Struct, frozen=True):
@@ -54,12 +54,13 @@ def verify_base(folder: Path, full: str, base: Base | None, storage_dir: Path | 
         raise DamagedFile(path, f"{path} is incomplete: it ends too early")
 
 
-def verify_header(folder: Path, increment: Increment) -> None:
+def verify_header(folder: Path, increment: Increment) -> Header:
     """Check that a file is the increment that its name says."""
     path = folder / increment.name
     header, _ = read_increment(path)
     if (header.chain, header.first, header.last) != (increment.chain, increment.first, increment.last):
         raise DamagedFile(path, f"{path} has the content of another increment")
+    return header
 
 
 def verify_increment(folder: Path, increment: Increment) -> None:

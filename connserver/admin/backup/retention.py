@@ -62,6 +62,8 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
     wanted = [moment for moment in catalog.moments if moment.end and moment.time >= since]
     wanted += filter(None, (catalog.find_moment(mark.time) for mark in marks))
     wanted += catalog.moments[-1:]
+    if catalog.moments:  # later increments are waiting for the full backup that is being written
+        since = min(since, catalog.moments[-1].time)
     for chain, increments in catalog.chains.items():
         needed_from = _keep_bases(catalog, chain, wanted, kept)
         needed = [each for each in increments if each.last > needed_from or each.time >= since]

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 REPORT_INTERVAL_S: Final = 2.0
 CHECK_INTERVAL_S: Final = 60.0
 RETRY_S: Final = Backoff(60.0, 3_600.0)
+COPY_RETRY_S: Final = Backoff(30.0, 240.0)
+"""Short, because no step is uploaded before the remote has been listed once."""
 MAX_STALL_HOURS: Final = 3
 MAX_AGE_MINUTES: Final = 5
 """Continuous backups raise an alert when their newest data is older."""
@@ -53,7 +55,7 @@ class Backups:
         self._stepping = Activity(self._continuous.run, STEP_INTERVAL_S)
         self._trimming = Activity(self._housekeeping.make_room, CHECK_INTERVAL_S)
         self._taking = Activity(self._take, CHECK_INTERVAL_S, RETRY_S)
-        self._copying = Activity(self._copy, CHECK_INTERVAL_S, RETRY_S)
+        self._copying = Activity(self._copy, CHECK_INTERVAL_S, COPY_RETRY_S)
         self._sending = Activity(self._send, STEP_INTERVAL_S)
         self.activities = [self._stepping, self._trimming, self._taking]
         if self._has_remote:

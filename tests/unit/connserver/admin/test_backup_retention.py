@@ -83,6 +83,16 @@ def test_a_full_disk_keeps_the_newest_moment_and_what_a_restore_replaced():
     assert (times[0], times[-1]) == (replaced, backups.now) and times[1] > backups.now - DAY_S
 
 
+def test_a_full_disk_keeps_the_steps_of_a_base_that_is_being_written():
+    backups = NamedBackups(DAILY).play(1)
+    backups.start_chain()
+    unfinished = backups.catalog().fulls[-1].name
+    backups.names.remove(unfinished)
+    backups.play(0.5).clean_up(Window(0, 0))
+    backups.names.add(unfinished)
+    assert backups.catalog().moment_at(None).time == backups.now
+
+
 def test_a_server_that_started_empty_is_neither_chosen_nor_removes_the_real_backups():
     real = NamedBackups(DAILY).play(2).names
     empty = NamedBackups(replace(DAILY, keep=1), replace(N1, cluster_id="ffffffff")).play(72)
@@ -91,6 +101,13 @@ def test_a_server_that_started_empty_is_neither_chosen_nor_removes_the_real_back
     assert real <= empty.names
     with pytest.raises(ClusterError, match=r"0123abcd.*ffffffff.*--cluster-id"):
         Catalog.of(empty.names, "game").of_game()
+
+
+def test_the_id_of_replaced_data_selects_nothing_newer():
+    backups = NamedBackups(DAILY).play(1)
+    replaced = backups.restore()
+    backups.play(1).restore()
+    assert backups.catalog().of_game(N1.cluster_id).moment_at(None).time == replaced
 
 
 def test_a_gap_ends_the_moments_unless_a_merged_increment_bridges_it():
