@@ -382,8 +382,14 @@ def test_releases_follow_each_other(game, table):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.6.0", RELEASES[-1]])
-def test_a_server_of_an_earlier_release_gets_a_new_setting_while_a_library_is_removed(game, release):
+@pytest.mark.parametrize(
+    ("release", "steps"),
+    [
+        ("0.6.0", ["Reloading", "Restarting", "Applying the settings"]),  # it does not know the setting
+        (RELEASES[-1], ["Applying the settings", "Reloading", "Restarting"]),
+    ],
+)
+def test_a_server_of_an_earlier_release_gets_a_new_setting_while_a_library_is_removed(game, release, steps):
     server = game.server
     source = Release.unpacked(release, server.folder / "release").folder
     game.deploy(Version(1))
@@ -394,5 +400,5 @@ def test_a_server_of_an_earlier_release_gets_a_new_setting_while_a_library_is_re
     server.run(f"cd {HOME}/game && cs-cluster service install --yes")
     game.calls, setting = 0, "history_max_bytes = 5000000000"
     game.deploy(Version(0, 2, guild_code=FAILS_IN_WORKERS, storage=setting), "Reloading", UNDONE)
-    game.deploy(Version(0, 2, storage=setting), "Reloading", "Restarting", "Applying the settings")
+    game.deploy(Version(0, 2, storage=setting), *steps)
     assert setting in server.run("cs-cluster config show")
