@@ -1,7 +1,7 @@
 """`Invitations`: private rooms, which players enter with a code and an optional password.
 
-Each code is an object that holds the name of its room. The room admits only the players whom it has
-invited, so knowing its name is harmless. A code is deleted some time after its room has ended.
+Each code is an object that holds the name of its room. That name is long and random, and with a password,
+the room also checks who joins. A code is deleted some time after its room has ended.
 
 Invariant: a password never reaches a log, a backup or another partition. The process that receives it
 hashes it.
@@ -28,7 +28,7 @@ from connserver.parts.passwords import (
 )
 from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
-from connserver.protocol.private_rooms import PRIVATE_PREFIX, is_private_room
+from connserver.protocol.private_rooms import LOCKED_PREFIX, PRIVATE_PREFIX, is_locked_room
 
 ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 """The characters of a code. It omits 0, O, 1 and I, which are easily confused."""
@@ -79,7 +79,7 @@ class Invitations(Part):
       passwords.
 
     Case, spaces and dashes in a code are ignored. Matchmaking, searches and `RoomList` omit these rooms, and
-    a client can join or watch one only after `enter` or `ctx.room().invite`. Guessing is rate-limited to one
+    one with a password admits only after `enter` or `ctx.room().invite`. Guessing is rate-limited to one
     code every two seconds per player; with a thousand open rooms, a hit takes about a million attempts.
     The stored kind is `NAME-code`.
     """
@@ -131,7 +131,9 @@ class Invitations(Part):
     def _reserve(self, ctx: Context, me: _Code, proof: bytes) -> dict[str, str]:
         if me.room:
             raise Refused("taken", "the generated code is already in use: try again")
-        prefix = PRIVATE_PREFIX if ctx.level >= FeatureLevel.RESTORES else ""  # 0.7.0 records no guests
+        prefix = ""
+        if ctx.level >= FeatureLevel.RESTORES:  # 0.7.0 records no guests
+            prefix = LOCKED_PREFIX if proof else PRIVATE_PREFIX
         me.room = f"{self._room_kind}:{prefix}{_random_letters(ctx, ROOM_NAME_LENGTH).lower()}"
         me.proof = proof
         self._schedule_check(ctx, me)
@@ -198,7 +200,7 @@ class Invitations(Part):
         raise_if_wrong(answer, "room", "the password is wrong")
         room = answer["room"]
         target = self._room_object(ctx, room)
-        if is_private_room(room):
+        if is_locked_room(room):
             return ctx.call(
                 target, self._invite, user=me.ref, then=self._on_room_probed, invitation=invitation, room=room
             )

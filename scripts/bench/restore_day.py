@@ -79,7 +79,7 @@ def write_day(backups: Path, players: int, objects: int) -> dict[str, int]:
     files += [(series.step_name, changed) for changed in steps]
     levels = {}
     for level, (name, changed) in enumerate(files, 2):
-        header = replace(header, first=header.last, last=header.last + 1)
+        header = replace(header, first=header.last, last=header.last + 1, between=())
         rows = []
         for oid, fields in changed:
             rows.append((oid, "thing", 1, msgpack.packb(fields | {"level": level, "wear": choices.random()})))

@@ -12,7 +12,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.model import Message, Value
-from connserver.protocol.private_rooms import is_private_room
+from connserver.protocol.private_rooms import is_locked_room
 from partition.declared.plugin_table import PLAIN, RoomKind, room_object_id
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.members import CLOSED, Members
@@ -57,7 +57,7 @@ class Joins:
         outcomes.handle(RoomInvite, lambda effect, caller, request: self._invite(effect.room, effect.user))
 
     def _invite(self, name: str, user: int) -> None:
-        room = self._rooms.get(name) if is_private_room(name) else None
+        room = self._rooms.get(name) if is_locked_room(name) else None
         if room is not None and user not in room.guests:
             room.guests = [*room.guests, user][-MAX_GUESTS:]
             self._rooms.write(room)
@@ -338,7 +338,7 @@ class Joins:
 
 def _privacy_refusal(room: Room | None, join: Join) -> ClientError | None:
     """Return why a client cannot join or watch a private room. A plugin can add any user."""
-    if join.question is None or not is_private_room(join.room):
+    if join.question is None or not is_locked_room(join.room):
         return None
     if join.search:
         return None  # the room's rules send matchmaking on to the next room
@@ -346,7 +346,9 @@ def _privacy_refusal(room: Room | None, join: Join) -> ClientError | None:
         return ClientError("refused", f"there is no room {join.room}", code=CLOSED)
     if join.user in room.users or join.user in room.guests:
         return None
-    return ClientError("refused", f"{room.name} is private: enter its invitation code first", code="private")
+    return ClientError(
+        "refused", f"{room.name} is private: enter its code and password first", code="private"
+    )
 
 
 def _is_member(room: Room, join: Join) -> bool:

@@ -155,7 +155,7 @@ def test_room_browsers_omit_private_rooms() -> None:
 
 
 @pytest.mark.parametrize("fields", [{}, {"watch": True}])
-def test_the_name_of_a_private_room_admits_nobody(fields: dict[str, bool]) -> None:
+def test_the_name_of_a_room_does_not_replace_its_password(fields: dict[str, bool]) -> None:
     world = game_with_browsers()
     opened = world.login("ann").call("friends.open", password="rum")
     bob = world.login("bob")
@@ -169,11 +169,17 @@ def test_the_name_of_a_private_room_admits_nobody(fields: dict[str, bool]) -> No
     world.check()
 
 
+def test_a_game_can_pass_on_the_name_of_a_room_without_a_password() -> None:
+    world = game_with_browsers()
+    room = world.login("ann").call("friends.open")["room"]
+    assert world.login("bob").join(room) == room
+
+
 def test_a_room_can_invite_a_friend_and_its_host_can_come_back() -> None:
     world = game_with_browsers()
     ann = world.login("ann")
     bob = world.login("bob")
-    room = ann.call("friends.open")["room"]
+    room = ann.call("friends.open", password="rum")["room"]
     ann.call("duel.invite", room=room, friend=bob)
     assert bob.join(room) == room
     assert ann.call("room.leave", room=room)["status"] == 0
