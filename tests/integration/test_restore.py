@@ -123,6 +123,7 @@ def game(request: pytest.FixtureRequest) -> Iterator[Game]:
         yield Game(cluster)
 
 
+@pytest.mark.ci
 def test_a_bad_update_is_taken_back_and_that_is_undone(game: Game) -> None:
     game.configure(f"{BACKUPS}[storage]\nhistory_days = 1\n")
     supervisor = game.cluster.up().process

@@ -102,7 +102,8 @@ def test_a_hosts_forecast_reaches_status_alerts_and_metrics(mesh: Mesh) -> None:
         mesh.local(name, b"supervisor:1", ProcessTable("host", [], storage))
     mesh.run(2.0)
     assert sorted(names(mesh)) == [("disk-filling", "node:n2"), ("history-short", "storage")]
-    assert mesh.result("n1", "status").items() >= storage["usage"].items()
+    status = mesh.result("n1", "status")
+    assert (status["disks"], status["database"]) == (storage["usage"]["disks"], storage["usage"]["database"])
     assert "process 7 (pg_dump)" in " ".join(mesh.alerts("n1"))
     samples = cluster_samples(mesh.hosts["n2"].machine.admin_answers.cluster, [], [])
     assert ("connserver_disk_left_seconds", ("/data",), 172_800) in samples
