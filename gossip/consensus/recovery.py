@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from zlib import crc32
 
-from connserver.protocol.ids import GroupId
+from connserver.protocol.ids import GroupId, split_base_op
 from gossip.consensus.protocol import (
     NEVER_INSTALLED,
     PARTICIPATING,
@@ -437,7 +437,7 @@ class Recovery(ViewChange):
     def end_era(self, era: int) -> None:
         """Discard the log, because `recover` has started a new era on another node."""
         self.host.count("eras_ended")
-        if self.log.head:
+        if self.log.head not in (0, split_base_op(self.group)):  # the heads of a log that was never used
             self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, era))
         self._discard_log(era, Status.BLANK)
         self.write(Blank(self.group, era, self.placement), sync=True)

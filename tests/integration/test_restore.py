@@ -160,6 +160,7 @@ def test_a_game_keeps_the_groups_of_its_splits(game: Game) -> None:
     game.run("restore", "--from", game.backup, "--yes")
     assert game.earn(1) == 6
     assert len(game.cluster.status()["groups"]) == 2
+    assert not any("was replaced" in alert["text"] for alert in game.cluster.status()["alerts"])
     game.run("group", "split", "1", "--yes")
     game.run("down")
     game.run("up", "--detach")

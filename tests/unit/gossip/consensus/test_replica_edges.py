@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.protocol.ids import GroupId
+from connserver.protocol.ids import GroupId, split_base_op
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import (
     Entries,
@@ -201,6 +201,20 @@ def test_the_loser_of_two_simultaneous_recoveries_reports_its_dropped_log() -> N
     stage.sets["n1"].mark(GROUP)
     stage.run(10)
     assert stage.effects_of("n1", LogDiscarded) == [LogDiscarded(GROUP, 2, 1, 2)]
+
+
+@pytest.mark.parametrize("entries", [0, 1])
+def test_the_log_of_a_split_group_is_reported_as_discarded_only_if_it_was_used(entries: int) -> None:
+    """After a restore, the group starts with an empty log, which the archive's era then replaces."""
+    stage = formed()
+    group = GroupId(1)
+    host = stage.sets["n2"]
+    host.add_group(group, NAMES, 0.0)
+    replica = host.replicas[group]
+    replica.log.reset(split_base_op(group) + entries, 0)
+    replica.end_era(3)
+    stage.run(10)
+    assert len(stage.effects_of("n2", LogDiscarded)) == entries
 
 
 def test_an_outdated_generation_is_answered_once_per_bundle() -> None:
