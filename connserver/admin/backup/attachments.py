@@ -64,13 +64,13 @@ class Origin(AdminRecord):
     """The cluster's state directory."""
 
     @classmethod
-    def here(cls, config: ClusterConfig) -> Origin:
-        """The origin of a backup that this machine writes now."""
+    def here(cls, config: ClusterConfig, as_of: float | None = None) -> Origin:
+        """The origin of a backup that this machine writes, with the data of `as_of` or of now."""
         return cls(
             cluster=config.cluster.name,
             domain=config.https.domain,
             machine=socket.gethostname(),
-            time=time.strftime(TIME_FORMAT, time.gmtime()),
+            time=time.strftime(TIME_FORMAT, time.gmtime(as_of)),
             is_copy=is_copy(config) or _was_run_by_dev(config),
             is_service=is_service(config),
             is_isolated=is_isolated(config),
@@ -94,7 +94,12 @@ def _was_run_by_dev(config: ClusterConfig) -> bool:
 
 
 def append_attachments(
-    stream: IO[bytes], config: ClusterConfig, progress: Progress, *, web_files: bool
+    stream: IO[bytes],
+    config: ClusterConfig,
+    progress: Progress,
+    *,
+    web_files: bool,
+    as_of: float | None = None,
 ) -> int:
     """Append the archive to a dump, and return the number of web files in it."""
     postgres.stop_appending(stream)  # ZipFile goes back to complete each header
@@ -104,7 +109,7 @@ def append_attachments(
     with ZipFile(stream, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
         archive.comment = MARKER
         archive.writestr(SETTINGS, settings_text(config))
-        archive.writestr(ORIGIN, msgspec.json.encode(Origin.here(config)))
+        archive.writestr(ORIGIN, msgspec.json.encode(Origin.here(config, as_of)))
         if libraries := _libraries(config):
             archive.writestr(REQUIREMENTS, libraries)
         for relative, path in _served_files(config, progress.say) if web_files else ():

@@ -17,6 +17,8 @@ ACTIONS: Final = (*PLUGIN_UPDATES, "rollback", "deploy", "restore")
 """The first words of labels."""
 NAME_CHARS: Final = 7
 DEPLOYMENT_GAP_S: Final = 300
+CLOCK_SKEW_S: Final = 60
+"""How far the clock that dated a mark may be ahead of this one."""
 
 
 def target_time(marks: Sequence[Mark], at: str, before: str, now: float) -> float | None:
@@ -26,7 +28,7 @@ def target_time(marks: Sequence[Mark], at: str, before: str, now: float) -> floa
     if at:
         return parse_time(at, now)
     if before:
-        return find_mark(marks, before).time
+        return find_mark(marks, before, now).time
     return None
 
 
@@ -52,7 +54,7 @@ def mark_name(mark: Mark) -> str:
     return hashlib.sha256(f"{mark.time:.3f} {mark.label}".encode()).hexdigest()[:NAME_CHARS]
 
 
-def find_mark(marks: Sequence[Mark], before: str) -> Mark:
+def find_mark(marks: Sequence[Mark], before: str, now: float) -> Mark:
     """Return the latest mark with this name, label or action, or the latest `update`. Raises ClusterError."""
     wanted = " ".join(before.lower().split())
     if wanted == "update":
@@ -60,7 +62,15 @@ def find_mark(marks: Sequence[Mark], before: str) -> Mark:
     else:
         matches = [mark for mark in marks if wanted in (_action(mark), mark.label.lower(), mark_name(mark))]
     if matches:
-        return max(matches, key=lambda mark: mark.time)
+        latest = max(matches, key=lambda mark: mark.time)
+        # After a clock has been set back, the mark with the highest time need not be the last one.
+        if len(matches) > 1 and latest.time > now + CLOCK_SKEW_S:
+            raise ClusterError(
+                f"the latest {wanted} is unknown, because a clock is or was wrong: mark {mark_name(latest)} "
+                f"is dated in the future, {format_time(latest.time)}. Choose a mark from `cs-cluster backup "
+                "list`, and pass it as --before NAME"
+            )
+        return latest
     if wanted in ("update", *ACTIONS):
         raise ClusterError(
             f"no {wanted} is marked in these backups; choose a time from `cs-cluster backup list`, and pass "

@@ -114,12 +114,15 @@ def write_backup(
         else:
             refuse_incomplete(config, locations, dsn)
         refuse_refill(dsn)
+        snapshot_time = datetime.now(UTC).timestamp()
         dump_database(programs, dsn, stream, show_size, history=history)
         if stored_replacement(config) != archive:
             raise ClusterError(
                 "the archive has just moved to another database, so nothing was written; try again"
             )
-        attached = append_attachments(stream, active_config(config), progress, web_files=web_files)
+        attached = append_attachments(
+            stream, active_config(config), progress, web_files=web_files, as_of=snapshot_time
+        )
         # Another program may have written the file during the dump.
         size = replaced_bytes(path, locations.storage_dir, progress.show)
     return WrittenBackup(

@@ -15,7 +15,7 @@ from msgspec import Struct
 from connserver.admin.backup.origin import describe_backup
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.targets import format_time
-from connserver.admin.host.database import existing_database
+from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import Progress
 from connserver.admin.restore.contents import Contents, read_contents, warnings_about
@@ -28,6 +28,7 @@ from connserver.admin.restore.journal import (
     staged_backup,
 )
 from connserver.admin.restore.runner import Runner
+from connserver.admin.restore.saving import has_archived, log_heads
 from connserver.admin.restore.source import (
     CLOSE_ENOUGH_S,
     Fetched,
@@ -85,6 +86,7 @@ class _Present(NamedTuple):
     table_bytes: int = 0
     firsts: tuple[int, ...] = ()
     views: tuple[str, ...] = ()
+    lacks_changes: bool = False
 
 
 @contextmanager
@@ -176,7 +178,10 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
         connect(dsn, "restore", BOUNDS) as connection,
         storage_errors(dsn),
     ):
-        return _measure(connection)
+        present = _measure(connection)
+        if is_running(config):  # its shutdown archives the logs
+            return present
+        return present._replace(lacks_changes=not has_archived(connection, log_heads(config)))
     return _Present(None if former_id else 0)
 
 
@@ -215,6 +220,11 @@ def _require_space(config: ClusterConfig, contents: Contents, present: _Present)
 
 def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator[str]:
     folder = Locations(config).cluster_dir
+    if present.lacks_changes:
+        yield (
+            "the game has stopped before its last changes reached the database, so undoing this restore will "
+            "NOT bring them back; to keep them, start the game before you restore it"
+        )
     if groups < current_group_count(config):
         yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group split` adds more"
     if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
@@ -229,14 +239,16 @@ def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
     yield describe_moment(source)
     if source.time and source.requested_time and source.requested_time - source.time > CLOSE_ENOUGH_S:
         gap = _span(source.requested_time - source.time)
-        yield f"That is {gap} before the requested time; the backups record no change in between."
+        yield f"That is {gap} before the requested time; the backups have no moment in between."
     if preview.origin:
         yield preview.origin
     present = "cannot be read" if preview.present_objects is None else f"has {preview.present_objects:,}"
     yield f"It has {counted(preview.objects, 'object')}; the present data {present}."
     if plugins := ", ".join(f"{name} {version}" for name, version in preview.plugins.items()):
         yield f"The plugins return to their code of that moment: {plugins}. Their directories do not change."
-    since = "since then" if source.time is None else f"of the last {_span(now - source.time)}"
+    since = "since then"
+    if source.time is not None and source.time <= now:  # a wrong clock can date a backup in the future
+        since = f"of the last {_span(now - source.time)}"
     yield f"The game LOSES all changes {since}, including payments, new accounts, bans and erasures."
     for update in source.later_updates[:MAX_LISTED_UPDATES]:
         yield f"It goes back before `{update.label}` of {format_time(update.time)}."

@@ -6,7 +6,7 @@ import time
 from itertools import groupby
 from math import ceil
 from operator import itemgetter
-from typing import IO, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Final, TypeAlias
 
 from connserver.admin.backup.attachments import append_attachments
 from connserver.admin.backup.series import Series
@@ -21,6 +21,9 @@ from connserver.storage.replacement import external_dsn
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
 from connserver.util.quantities import megabytes
+
+if TYPE_CHECKING:
+    from connserver.storage.connection import BoundedConnection
 
 Heads: TypeAlias = list[tuple[int, int, int]]
 """The group, era and last op of write-ahead logs."""
@@ -101,11 +104,17 @@ def _dump(config: ClusterConfig, stream: IO[bytes], heads: Heads, progress: Prog
         with database_of_stopped(config, locations) as dsn:
             with connect(dsn, "restore", Bounds()) as connection, storage_errors(dsn):
                 major = major_version(connection)
-                rows = connection.execute("SELECT group_id, era, archived_op FROM partition_groups")
-                archived = {group: (era, op) for group, era, op in rows}
+                is_complete = has_archived(connection, heads)
             refuse_refill(dsn)
             programs = programs_for_server(major, locations.storage_dir, progress.show)
             dump_database(programs, dsn, stream, show_size, history=True)
     except (ClusterError, StorageError) as error:
         raise _Unreadable(str(error).partition("\n")[0]) from None
+    return is_complete
+
+
+def has_archived(connection: BoundedConnection, heads: Heads) -> bool:
+    """Whether the database has everything that is in the logs."""
+    rows = connection.execute("SELECT group_id, era, archived_op FROM partition_groups")
+    archived = {group: (era, op) for group, era, op in rows}
     return all(archived.get(group, (0, 0)) >= (era, op) for group, era, op in heads)

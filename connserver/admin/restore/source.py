@@ -123,7 +123,7 @@ def fetch_own(
     if config.backup.copy_to and not is_copy(config):
         sources.append(config.backup.copy_to)
     candidates: list[tuple[float, Repository, Catalog]] = []
-    problems = []
+    problems: list[str] = []
     with acting_as(Locations(config).owner):  # that account can edit the backups and rclone's configuration
         for source in sources:
             try:
@@ -134,7 +134,9 @@ def fetch_own(
                 target = _target(catalog, selection)
                 gap_s = (target or time.time()) - catalog.moment_at(target).time
             except ConnServerError as error:
-                problems.append(f"{source}: {error}" if source else str(error))
+                problem = str(error)
+                if problem not in problems:
+                    problems.append(problem if source in problem else f"{source}: {problem}")
                 continue
             candidates.append((gap_s, repository, catalog))
             if gap_s <= CLOSE_ENOUGH_S:

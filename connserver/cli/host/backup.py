@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -17,6 +18,9 @@ from connserver.util.quantities import counted, data_size
 if TYPE_CHECKING:
     from connserver.admin.backup.extract import ExtractedBackup
     from connserver.admin.backup.verify import BackupContents
+
+_ELSEWHERE: Final = re.compile(r"[\w-]{2,}(@|:(?!\d\d))")
+"""USER@HOST or REMOTE:PATH, but not a drive letter or a name with a time of day."""
 
 
 @click.command("backup")
@@ -88,9 +92,23 @@ def backup_command(
         case ["extract", source] if source:
             _extract(context, selection._replace(source=source), as_json=as_json)
         case [file] if not shows_all and not selection.cluster_id:
+            _warn_if_misread(file)
             _back_up(context, file, history=history, web_files=not no_web_files, as_json=as_json)
         case _:
             raise click.UsageError("specify one FILE, `list [SOURCE]`, `check [SOURCE]` or `extract SOURCE`")
+
+
+def _warn_if_misread(file: str) -> None:
+    """Any name is a valid FILE, so a remote, a server or a mistyped action cannot be refused."""
+    from difflib import get_close_matches
+
+    if _ELSEWHERE.match(file):
+        advice = "To keep backups on another machine, set `copy_to` under [backup]."
+    elif file.isalpha() and (actions := get_close_matches(file, ("list", "check", "extract"))):
+        advice = f"Did you mean `cs-cluster backup {actions[0]}`?"
+    else:
+        return
+    echo(f"Warning: this writes the local file ./{file}. {advice}", err=True)
 
 
 def _script_writes_list() -> bool:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import time
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from connserver.admin.restore.local import LocalGame, RestoreResult
     from connserver.admin.restore.remote import DeployedGame
     from connserver.admin.restore.source import Selection
+
+_REST_OF_TIME: Final = re.compile(r"(?i:ago|\d*[ap]m|utc|\d\d?:\d\d.*)|[A-Z]{2,3}T|\w+/\w+")
 
 
 @click.command("restore")
@@ -65,13 +68,16 @@ def restore_command(
     from connserver.admin.restore.source import Selection
 
     is_file = len(words) == 1 and Path(words[0]).is_file()
-    if not (at or before or source):
-        if not is_file or dry_run or yes or cluster_id:
-            raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
+    is_selected = bool(at or before or source)
+    if is_file and not (is_selected or dry_run or yes or cluster_id):
         _load_unchanged(context, Path(words[0]), as_json=as_json)
         return
     if is_file:
         raise click.UsageError(f"{words[0]} is a file, not a server; to restore it, use --from {words[0]}")
+    if not is_selected:
+        raise click.UsageError("select what to restore with --at TIME, --before MARK or --from BACKUP")
+    if at:
+        _refuse_rest_of_time(words)
     with TerminalProgress(quiet=as_json) as progress:
         game = _find_game(context, words, progress)
         selection = Selection(source, at, before, cluster_id)
@@ -80,6 +86,15 @@ def restore_command(
         print_json(result)
     elif result.restored:
         _print_result(result, words)
+
+
+def _refuse_rest_of_time(words: tuple[str, ...]) -> None:
+    """Without quotes, the last word of `--at 14:05 UTC` would be taken for a server."""
+    for word in takewhile(lambda word: not word.startswith("-"), words):
+        if _REST_OF_TIME.fullmatch(word):
+            raise click.UsageError(
+                f'{word} is not a USER@HOST; put a time of several words in quotes, as in --at "14:05 UTC"'
+            )
 
 
 def _find_game(

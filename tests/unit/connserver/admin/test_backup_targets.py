@@ -130,3 +130,11 @@ def test_the_reloads_of_a_deployment_are_one_update(later: list[str], expected: 
     labels = ["deploy", "reload shop", "reload chat", *later]
     marks = [SimpleNamespace(time=index, label=label) for index, label in enumerate(labels)]
     assert target_time(marks, "", "update", NOW) == expected
+
+
+def test_a_mark_from_a_clock_that_was_ahead_is_not_taken_for_the_latest() -> None:
+    marks = [SimpleNamespace(time=NOW + offset, label="restore") for offset in (-10, 7_200)]
+    with pytest.raises(ClusterError, match="dated in the future"):
+        target_time(marks, "", "restore", NOW)
+    for mark in marks:
+        assert target_time(marks, "", mark_name(mark), NOW) == mark.time

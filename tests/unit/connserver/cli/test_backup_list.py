@@ -74,3 +74,22 @@ def test_a_script_that_has_written_a_backup_named_list_still_does():
         assert not back_up.called
         run("list")
         assert back_up.call_args.args[1] == "./list"
+
+
+def test_a_file_that_was_meant_as_something_else_gets_a_warning():
+    with patch("connserver.cli.host.backup._back_up"):
+        for name in ("offsite:bucket", "root@example.com", "lst", "ls", "chek"):
+            assert f"the local file ./{name}." in run(name)
+        for name in ("game.backup", "game-14:05", "C:/game", "./lst"):
+            assert run(name) == ""
+
+
+def test_a_source_without_backups_may_be_mistyped():
+    Path("empty").mkdir()
+    assert "check that path" in run("list", "empty")
+
+
+@pytest.mark.parametrize("time", ["14:05 UTC", "2h ago", "2:05 pm", "2023-11-15 14:05", "2pm Europe/Paris"])
+def test_restore_takes_no_part_of_a_time_for_a_server(time):
+    with patch("connserver.cli.host.restore._find_game", side_effect=AssertionError):
+        assert "in quotes" in CliRunner().invoke(group, ["restore", "--at", *time.split()]).output

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -46,6 +46,9 @@ def test_the_closer_of_the_local_and_the_remote_moment_is_used(
     assert [*map(place_of, ("01:30", "03:00", "05:00", "06:00"))] == ["remote", "local", "remote", "local"]
     with pytest.raises(ClusterError, match="no game data with the ID ffffffff"):
         place_of("06:00", "ffffffff")
+    with pytest.raises(ClusterError) as refusal:
+        source.fetch_own(Selection(before="update"), config, ID, tmp_path / "file", Mock())
+    assert str(refusal.value).count("no update is marked") == 1
 
 
 def test_a_file_has_only_one_moment() -> None:
@@ -78,3 +81,25 @@ def test_a_copy_does_not_take_productions_service_for_its_own(
     assert not runner.Runner(
         replace(config, local=replace(config.local, state_dir=tmp_path / "copy"))
     ).was_running
+
+
+@pytest.mark.parametrize(
+    ("head", "is_running", "warns"), [(8, False, True), (7, False, False), (8, True, False)]
+)
+def test_changes_that_an_undo_would_lack_are_announced(
+    config: ClusterConfig, monkeypatch: pytest.MonkeyPatch, head: int, is_running: bool, warns: bool
+) -> None:
+    connect = MagicMock()
+    connect().__enter__().execute.return_value = [(0, 1, 7)]
+    monkeypatch.setattr("connserver.storage.connection.connect", connect)
+    monkeypatch.setattr(planning, "existing_database", MagicMock())
+    monkeypatch.setattr(planning, "_measure", lambda _: planning._Present())
+    monkeypatch.setattr(planning, "is_running", lambda _: is_running)
+    monkeypatch.setattr(planning, "log_heads", lambda _: [(0, 1, head)])
+    warnings = planning._warnings(config, planning._read_present(config, ID), 1)
+    assert any("start the game before" in warning for warning in warnings) == warns
+
+
+def test_a_backup_from_the_future_does_not_promise_a_loss_of_zero_seconds() -> None:
+    preview = planning.RestorePreview("vale", source.Fetched("file", MIDNIGHT + 7_200), "", 1, 1, {}, 1, [])
+    assert "LOSES all changes since then" in " ".join(planning.describe_restore(preview, MIDNIGHT))
