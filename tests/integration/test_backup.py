@@ -11,15 +11,17 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from connserver.admin.backup.origin import read_origin
 from connserver.admin.backup.restore import MARKER_FILE, load_new_world, pending_restore
 from connserver.admin.backup.write import WrittenBackup, dump_database, write_backup
 from connserver.admin.client import Admin
@@ -361,6 +363,21 @@ def test_backup_overwrites_only_backup_files(
     assert len(files) == 4 and {file.parent for file in files} == {tmp_path}
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
     assert {BackupFile.open(file, programs(tmp_path)).name for file in files} == {"test"}
+
+
+def test_a_backup_is_dated_by_the_start_of_its_dump(postgres: str, tmp_path: Path) -> None:
+    def dump_for_a_day(*arguments: Any, **options: Any) -> None:
+        dump_database(*arguments, **options)
+        clock.now.return_value = datetime(2025, 1, 2, tzinfo=UTC)
+
+    clock = Mock()
+    clock.now.return_value = datetime(2025, 1, 1, tzinfo=UTC)
+    with new_world(postgres) as (_, config):
+        assert Locations(config).cluster_dir.is_dir()
+        ensure_schema(postgres, "test", 2)
+        with patch.multiple("connserver.admin.backup.write", datetime=clock, dump_database=dump_for_a_day):
+            back_up(config, tmp_path / "file")
+    assert read_origin(tmp_path / "file").time == "2025-01-01T00:00:00Z"
 
 
 FOREIGN_TABLES = ("cluster", "objects", "newer", "history", "partition_groups")

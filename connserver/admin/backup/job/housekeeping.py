@@ -23,6 +23,9 @@ from connserver.util.files import TEMPORARY_SUFFIX
 
 LEFTOVERS: Final = (f".*{TEMPORARY_SUFFIX}", ".merge-*")
 """What a killed process leaves in a folder of increments. It has players' data, so it must not stay."""
+MIN_TRIM_BYTES: Final = 32 << 20
+"""Deleting a smaller history saves no disk, and loses the mark of the update that may be filling it."""
+BLOCK_BYTES: Final = 4_096
 
 log = telemetry.get_logger(__name__)
 
@@ -50,7 +53,7 @@ class Housekeeping:
     def make_room(self, now: float) -> None:
         """Shorten the history until the disk has room for the game, and for the next full backup."""
         for window in Window.of(self._config).shorter():
-            if not self._lacks_room():
+            if not self._lacks_room() or not self._is_worth_trimming(now):
                 return
             if self._expire(now, window):
                 log.warning("backup.trimmed", hours=window.hours, step_hours=window.step_hours)
@@ -63,6 +66,15 @@ class Housekeeping:
         # The change history grows until only the reserve is left, so backups must accept less.
         needed = max(sizes) + SPARE_BYTES + reserved_bytes(disk.total) // 2
         return disk.total > 0 and disk.free < needed
+
+    def _is_worth_trimming(self, now: float) -> bool:
+        size = 0
+        for name in expired(self._directory.catalog(), self._config, now, Window(0, 0)):
+            with suppress(FileNotFoundError):
+                size += max((self._directory.path / name).stat().st_size, BLOCK_BYTES)
+            if size >= MIN_TRIM_BYTES:
+                return True
+        return False
 
     def _expire(self, now: float, window: Window | None = None) -> bool:
         catalog = self._directory.catalog()

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from connserver.admin.backup.catalog import Catalog
+from connserver.admin.backup.directory import BackupDirectory
+from connserver.admin.backup.job import housekeeping
 from connserver.admin.backup.retention import Window, expired
 from connserver.admin.backup.verify_chain import missing_files
 from connserver.config import BackupConfig
@@ -121,3 +124,19 @@ def test_a_gap_ends_the_moments_unless_a_merged_increment_bridges_it():
     route = bridged.route(bridged.moment_at(None))
     assert route[-1].time == backups.now
     assert [each.is_merged for each in route] == [True, True, False, False, False, False]
+
+
+def test_a_full_disk_keeps_the_last_update_if_its_history_is_small(tmp_path, monkeypatch):
+    backups = NamedBackups(DAILY).play(30)
+    backups.mark("reload old")
+    updated_at = backups.play(30).mark("reload new")
+    backups.play(0.5).clean_up()
+    directory = BackupDirectory(tmp_path, N1)
+    directory.create()
+    for name in backups.names:
+        (tmp_path / name).touch()
+    monkeypatch.setattr(housekeeping, "MIN_TRIM_BYTES", 20 * housekeeping.BLOCK_BYTES)
+    monkeypatch.setattr(housekeeping.shutil, "disk_usage", lambda _: Mock(total=1 << 30, free=0))
+    housekeeping.Housekeeping(DAILY, directory, Mock(damaged=set())).make_room(backups.now)
+    assert [mark.label for mark in directory.catalog().marks] == ["reload new"]
+    assert directory.catalog().moment_at(updated_at).time == updated_at
