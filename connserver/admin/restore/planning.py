@@ -172,6 +172,7 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
             f"PostgreSQL ({describe_dsn(dsn)}) has the game data of another cluster, which a restore "
             "never replaces; name an empty database in [storage] dsn"
         )
+    was_running = is_running(config)  # opening a stopped game's database takes the same lock
     with (
         suppress(ClusterError, StorageError),  # a broken database is a reason to restore
         existing_database(config) as dsn,
@@ -179,7 +180,7 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
         storage_errors(dsn),
     ):
         present = _measure(connection)
-        if is_running(config):  # its shutdown archives the logs
+        if was_running:  # its shutdown archives the logs
             return present
         return present._replace(lacks_changes=not has_archived(connection, log_heads(config)))
     return _Present(None if former_id else 0)

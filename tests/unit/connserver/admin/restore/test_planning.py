@@ -94,7 +94,7 @@ def test_changes_that_an_undo_would_lack_are_announced(
     monkeypatch.setattr("connserver.storage.connection.connect", connect)
     monkeypatch.setattr(planning, "existing_database", MagicMock())
     monkeypatch.setattr(planning, "_measure", lambda _: planning._Present())
-    monkeypatch.setattr(planning, "is_running", lambda _: is_running)
+    monkeypatch.setattr(planning, "is_running", lambda _: is_running or planning.existing_database.called)
     monkeypatch.setattr(planning, "log_heads", lambda _: [(0, 1, head)])
     warnings = planning._warnings(config, planning._read_present(config, ID), 1)
     assert any("start the game before" in warning for warning in warnings) == warns
