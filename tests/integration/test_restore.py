@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from connserver.admin.host.tasks import HostTask
@@ -204,6 +205,20 @@ def test_an_external_database_keeps_its_data_until_a_load_succeeds(game: Game, p
     assert game.earn() == 5
     game.run("restore", "--before", "restore", "--yes")
     assert game.earn() == 7
+
+
+def test_a_game_whose_last_changes_are_only_in_its_logs_needs_consent(game: Game, postgres: str) -> None:
+    game.configure(f'[storage]\ndsn = "{postgres}"\n')
+    game.cluster.up()
+    game.back_up_at_5_and_reach_7()
+    game.cluster.down()
+    with psycopg.connect(postgres) as database:
+        database.execute("UPDATE partition_groups SET archived_op = archived_op - 1")
+    words = ("restore", "--from", str(game.backup), "--yes")
+    refused = game.cluster.cli(*words)
+    assert refused.returncode == 1 and "--allow-harm" in refused.stderr
+    assert "before-restore." in game.run(*words, "--allow-harm")
+    assert game.earn() == 5
 
 
 def test_a_broken_database_is_set_aside(game: Game) -> None:

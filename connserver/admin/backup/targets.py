@@ -94,6 +94,8 @@ def _updates(marks: Sequence[Mark]) -> Iterator[Mark]:
         if action == "deploy":
             deployment = [mark]
             yield mark
+        elif action == "rollback" and _continues(deployment, mark):
+            deployment.append(mark)  # a deployment rolls back a plugin whose code is that of its last version
         elif action not in PLUGIN_UPDATES:
             deployment = []
         elif _continues(deployment, mark):
@@ -106,7 +108,11 @@ def _updates(marks: Sequence[Mark]) -> Iterator[Mark]:
 def _continues(deployment: list[Mark], mark: Mark) -> bool:
     if not deployment or mark.time - deployment[-1].time > DEPLOYMENT_GAP_S:
         return False
-    return all(earlier.label != mark.label for earlier in deployment)
+    return all(_plugin(earlier) != _plugin(mark) for earlier in deployment)
+
+
+def _plugin(mark: Mark) -> str:
+    return mark.label.partition(" ")[2]
 
 
 def _action(mark: Mark) -> str:

@@ -72,6 +72,8 @@ class RestorePreview(AdminRecord):
     plugins: dict[str, str]
     groups: int
     warnings: list[str]
+    loses_last_changes: bool = False
+    """Whether the saved present data would lack acknowledged changes."""
 
 
 class Plan(Struct, frozen=True):
@@ -152,6 +154,7 @@ def plan_restore(
         plugins=contents.plugins,
         groups=len(firsts),
         warnings=warnings,
+        loses_last_changes=present.lacks_changes,
     )
     return Plan(order, preview)
 

@@ -37,6 +37,7 @@ _REST_OF_TIME: Final = re.compile(r"(?i:ago|\d*[ap]m|utc|\d\d?:\d\d.*)|[A-Z]{2,3
     callback=refuse_empty,
     help="A backup file, or a directory or rclone remote with scheduled backups. Default: the game's own.",
 )
+@click.option("--allow-harm", is_flag=True, help="Restore a crashed game without saving its last changes.")
 @dry_run_option("Print what would be restored and lost, and change nothing.")
 @yes_option
 @json_option
@@ -48,6 +49,7 @@ def restore_command(
     before: str,
     cluster_id: str,
     source: str,
+    allow_harm: bool,
     dry_run: bool,
     yes: bool,
     as_json: bool,
@@ -81,7 +83,7 @@ def restore_command(
     with TerminalProgress(quiet=as_json) as progress:
         game = _find_game(context, words, progress)
         selection = Selection(source, at, before, cluster_id)
-        result = _restore(game, selection, dry_run=dry_run, yes=yes, as_json=as_json)
+        result = _restore(game, selection, allow_harm=allow_harm, dry_run=dry_run, yes=yes, as_json=as_json)
     if as_json:
         print_json(result)
     elif result.restored:
@@ -114,7 +116,13 @@ def _find_game(
 
 
 def _restore(
-    game: LocalGame | DeployedGame, selection: Selection, *, dry_run: bool, yes: bool, as_json: bool
+    game: LocalGame | DeployedGame,
+    selection: Selection,
+    *,
+    allow_harm: bool,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
 ) -> RestoreResult:
     from msgspec.structs import replace
 
@@ -135,6 +143,11 @@ def _restore(
         say(f"To restore {plan.preview.cluster}:")
         for line in describe_restore(plan.preview, time.time()):
             say(f"  - {line}")
+        if plan.preview.loses_last_changes and not (allow_harm or dry_run):
+            raise ClusterError(
+                "nothing was restored, because the game's last changes cannot be saved. Start the game and "
+                "repeat this command, or pass --allow-harm if it cannot start"
+            )
         confirm("Restore now?", yes=yes or dry_run)
     except BaseException:
         game.discard(plan.order)

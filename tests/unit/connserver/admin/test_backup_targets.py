@@ -124,7 +124,13 @@ def test_the_option_pins_the_zone_and_refuses_an_empty_value() -> None:
 
 @pytest.mark.parametrize(
     ("later", "expected"),
-    [([], 0), (["rollback chat"], 0), (["reload chat"], 3), (["restore", "reload bank"], 4)],
+    [
+        ([], 0),
+        (["rollback chat"], 0),
+        (["rollback mail", "reload arena"], 0),
+        (["reload chat"], 3),
+        (["restore", "reload bank"], 4),
+    ],
 )
 def test_the_reloads_of_a_deployment_are_one_update(later: list[str], expected: int) -> None:
     labels = ["deploy", "reload shop", "reload chat", *later]
