@@ -15,6 +15,7 @@ from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.images import stored_images
 from connserver.admin.backup.increments import last_position, merge_steps, unmerged_hours, write_step
 from connserver.admin.backup.integrity import hash_file
+from connserver.admin.backup.loading import load_as
 from connserver.admin.backup.repository import Repository
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.series import Series
@@ -116,6 +117,21 @@ def test_every_moment_is_exact_from_the_mixed_files_of_two_machines(archive):
     shutil.copytree(archive.n2.path, archive.n1.path, dirs_exist_ok=True)
     times = [moment.time for moment in archive.n1.catalog().moments]
     assert [archive.restore(archive.n1, time) for time in times] == sorted(archive.states)[-11:]
+
+
+def test_an_idle_group_does_not_hold_back_the_snapshots_after_a_restore(archive):
+    archive.take_full(archive.n1)
+    (file,) = archive.n1.path.glob("*.backup")
+    backup = open_backup(file, archive.folder, "demo", ignore)
+    connection = archive.connection
+    drop_tables(connection)
+    load_as(archive.dsn, backup, name="demo", groups=2, cluster_id=CLUSTER_ID, on_progress=ignore)
+    number = sql.current_round(connection)
+    connection.execute(
+        "UPDATE partition_groups SET round = %s, changed = %s WHERE group_id = 1", (number, number)
+    )
+    connection.execute("UPDATE cluster SET round_at = round_at - interval '2 seconds'")
+    assert rounds.advance(connection).round == number + 1
 
 
 def test_a_mark_reaches_other_machines_and_stays_exact_when_its_steps_expire(archive):

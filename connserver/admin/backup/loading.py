@@ -41,9 +41,10 @@ READ_LAST: Final = (
     "(SELECT partition_groups FROM cluster) FROM partition_groups"
 )
 ENTER_GROUP: Final = """
-INSERT INTO partition_groups (group_id, era, view, archived_op, first_partition, last_partition)
-VALUES (%s, %s, 0, %s, %s, %s)
+INSERT INTO partition_groups (group_id, era, view, archived_op, first_partition, last_partition, round)
+VALUES (%s, %s, 0, %s, %s, %s, %s)
 """
+"""An idle group never writes the round in which it starts, and no round could complete without it."""
 BECOME: Final = """
 UPDATE cluster SET id = %s, name = %s, partition_groups = %s, round = %s, complete = %s, round_at = now(),
     complete_at = %s
@@ -165,7 +166,8 @@ def _become(
     connection.execute("DELETE FROM partition_groups")
     for group in layout:
         base_op = split_base_op(group) if group >= groups else 0
-        connection.execute(ENTER_GROUP, (group, era + 1, base_op + op + 1, *layout.partitions(group)))
+        partitions = layout.partitions(group)
+        connection.execute(ENTER_GROUP, (group, era + 1, base_op + op + 1, *partitions, current_round))
     if history_start is not None:
         _continue_history(connection, history_start[0])
     connection.execute(BECOME, (cluster_id, name, groups, current_round, max(0, current_round - 1), moment))
