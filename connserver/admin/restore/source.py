@@ -18,6 +18,7 @@ from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.names import ID_CHARS
 from connserver.admin.backup.origin import read_origin
 from connserver.admin.backup.repository import Repository, is_repository, open_repository
+from connserver.admin.backup.shortfall import describe_shortfall
 from connserver.admin.backup.targets import format_time, target_time
 from connserver.admin.copies import is_copy
 from connserver.admin.operations import Progress
@@ -163,5 +164,7 @@ def _assemble(
     with write_errors(file):
         moment = assemble(repository, catalog, target, file, progress)
     progress.show("")
+    if shortfall := describe_shortfall(catalog, target):
+        progress.say(f"Warning: {shortfall}.")
     later = tuple(LaterUpdate(mark.time, mark.label) for mark in catalog.marks if mark.time >= moment.time)
     return Fetched(repository.location, moment.time, catalog.moment_at(None).cluster_id, target, later)
