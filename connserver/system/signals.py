@@ -11,6 +11,7 @@ import faulthandler
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +33,7 @@ __all__ = [
     "request_abort",
     "request_reload",
     "request_stop",
+    "termination_as_interrupt",
 ]
 
 STOP_REQUEST: Final = "a stop request" if sys.platform == "win32" else "SIGTERM"
@@ -93,6 +95,18 @@ else:
     def request_abort(pid: int) -> None:
         """Make a process crash with a traceback, even if it hangs in C code that holds the GIL."""
         os.kill(pid, signal.SIGABRT)
+
+
+@contextlib.contextmanager
+def termination_as_interrupt() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like ^C if they would kill the process, so that it deletes temporary files."""
+    with contextlib.ExitStack() as undo:
+        if sys.platform != "win32" and threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if signal.getsignal(number) is signal.SIG_DFL:
+                    signal.signal(number, signal.default_int_handler)
+                    undo.callback(signal.signal, number, signal.SIG_DFL)
+        yield
 
 
 # --- SIGHUP, which Windows has no equivalent of -----------------------------------------------------------

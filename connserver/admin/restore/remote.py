@@ -16,6 +16,7 @@ from typing import IO, Final, TypeVar
 
 import msgspec
 
+from connserver import system
 from connserver.admin.deploy.layout import HOME_PREFIX
 from connserver.admin.deploy.remote_command import service_python, settings_path
 from connserver.admin.deploy.ssh import ConnectionLost, Server
@@ -120,7 +121,7 @@ class DeployedGame:
             return leader.run("plan", Request(selection=selection), Plan)
         if file := selection.single_file():
             return leader.run("plan", Request(upload=describe_file(file)), Plan, file)
-        with TemporaryDirectory() as folder:
+        with system.termination_as_interrupt(), TemporaryDirectory() as folder:
             file = Path(folder, "assembled.backup")
             fetched = fetch(selection, self._config, file, self._progress)
             return leader.run("plan", Request(upload=fetched), Plan, file)

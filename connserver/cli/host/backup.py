@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver import system
 from connserver.cli import output
 from connserver.cli.find import load
 from connserver.cli.host.backup_source import Selection, config_for, private_folder, selected_file
@@ -173,7 +174,7 @@ def _check(context: click.Context, source: str, cluster_id: str, *, as_json: boo
     if source and not is_repository(source):
         _verify(Path(source), cluster, as_json=as_json)
         return
-    with TerminalProgress(quiet=as_json) as progress:
+    with system.termination_as_interrupt(), TerminalProgress(quiet=as_json) as progress:
         repository = open_repository(source, config)
         progress.show(f"listing {repository.location}")
         catalog = repository.catalog(cluster)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
+from connserver import system
 from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo
 from connserver.errors import ConfigError, ConnServerError
@@ -62,7 +63,7 @@ def config_for(context: click.Context, source: str) -> ClusterConfig | None:
 @contextmanager
 def private_folder() -> Iterator[Path]:
     """Yield a temporary directory that only this account can read."""
-    with TemporaryDirectory(prefix="cs-backup-") as name:
+    with system.termination_as_interrupt(), TemporaryDirectory(prefix="cs-backup-") as name:
         yield Path(name)
 
 
