@@ -18,7 +18,7 @@ from msgspec import to_builtins
 from connserver.cluster.backup_progress import BackupProgress
 from connserver.cluster.states import CHECKING
 from connserver.runtime.hangup import Hangup
-from connserver.runtime.process import Lifeline, ProcessOptions
+from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
 
 POLL_INTERVAL_S: Final = 30.0
 
@@ -47,6 +47,14 @@ class ReportsProgress(Protocol):
     @property
     def progress(self) -> BackupProgress:
         """Read after each run."""
+
+
+@runtime_checkable
+class Finishes(Protocol):
+    """A `PeriodicJob` that has work to do at a graceful stop."""
+
+    def finish(self) -> None:
+        """Must return within the supervisor's grace period."""
 
 
 async def _repeat(job: PeriodicJob, lifeline: Lifeline, retry: asyncio.Event, interval_s: float) -> None:
@@ -85,8 +93,11 @@ async def _serve(
     loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: PeriodicJob, interval_s: float
 ) -> None:
     retry = asyncio.Event()
+    is_graceful = False
 
     def stop(reason: str) -> None:
+        nonlocal is_graceful
+        is_graceful = reason != SUPERVISOR_GONE
         repeating.cancel()
 
     lifeline, hangup = Lifeline(loop, options, stop), Hangup(loop, retry.set, None)
@@ -95,6 +106,8 @@ async def _serve(
     try:
         with suppress(asyncio.CancelledError):
             await repeating
+        if is_graceful and isinstance(job, Finishes):
+            job.finish()
     finally:
         for program in psutil.Process().children(recursive=True):
             with suppress(psutil.Error):

@@ -43,10 +43,10 @@ STOP_RANKS: Final = {
     "gossip": 1,
     CERTIFICATES: 1,
     SQL: 2,
-    BACKUP: 2,
     WORKER: 2,
-    "gateway": 3,
-    NOTIFIER: 3,
+    BACKUP: 3,  # its last step needs a snapshot, which only running workers complete
+    "gateway": 4,
+    NOTIFIER: 4,
 }
 """The shutdown order: the highest rank stops first, and the next one when all its processes have exited."""
 

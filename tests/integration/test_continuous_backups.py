@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
 
-from connserver.admin.backup.job import housekeeping
+from connserver.admin.backup.job import housekeeping, rclone_server
 from connserver.admin.backup.repository import open_repository
+from connserver.admin.backup.scheduled import MAX_AGE_MINUTES
 from connserver.admin.backup.verify_chain import verify_repository
 from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
@@ -156,6 +158,39 @@ def test_a_small_disk_shortens_only_the_local_history(cluster, tmp_path, monkeyp
     job.run(time.time() + 7_200)
     assert {step.parts[-3] for step in steps if step.exists()} == {"remote"}
     assert coins(job, "") == coins(job)
+
+
+def test_an_rclone_that_hangs_is_replaced_before_the_alert_is_due(cluster, tmp_path, monkeypatch):
+    job = new_job(cluster, tmp_path).run()
+    before = coins(job)
+    mint(cluster, job)
+    connect = Mock(side_effect=TimeoutError)
+    with monkeypatch.context() as patch:
+        patch.setattr(rclone_server, "HTTPConnection", connect)
+        job.run()
+    assert connect.call_args.kwargs["timeout"] < MAX_AGE_MINUTES * 60
+    assert coins(job.run()) == before + 1
+
+
+def test_the_last_step_is_uploaded_even_just_after_a_start(cluster, tmp_path):
+    before = coins(new_job(cluster, tmp_path).run())
+    job = new_job(cluster, tmp_path)
+    mint(cluster, job)
+    with closing(job.backups):
+        job.backups.finish()
+    assert coins(job) == before + 1
+
+
+def test_a_graceful_stop_saves_everything_that_was_acknowledged(cluster, tmp_path):
+    job = new_job(cluster, tmp_path)
+    with SyncClient("{}:{}".format(*cluster.gateways[0]), user="ann") as client:
+        before = coins(job.run())
+        client.call("mint.coin")
+    assert cluster.cli("down").returncode == 0
+    (own_backups,) = cluster.folder.glob("state/*/backups.d")
+    saved = coins(job, str(own_backups))
+    cluster.up()
+    assert saved == before + 1
 
 
 def test_the_chain_continues_through_a_split_and_restarts_in_another_database(cluster, tmp_path, postgres):

@@ -5,11 +5,12 @@ The backup directory is the only record that the job needs, so the process can b
 
 from __future__ import annotations
 
+import threading
 import time
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from connserver import system
+from connserver import system, telemetry
 from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.increments import Step
 from connserver.admin.backup.job.activity import Activity
@@ -22,6 +23,7 @@ from connserver.admin.copies import is_copy
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.cluster.backup_progress import BackupProgress
 from connserver.cluster.states import BACKUP_NOT_TAKEN, CHECKING
+from connserver.errors import ConnServerError
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
 from connserver.storage.increment_file import Position
@@ -39,6 +41,10 @@ COPY_RETRY_S: Final = Backoff(30.0, 240.0)
 MAX_STALL_HOURS: Final = 3
 MAX_AGE_MINUTES: Final = 5
 """Continuous backups raise an alert when their newest data is older."""
+FINISH_TIMEOUT_S: Final = 8.0
+"""How long a stop waits for the last step and its upload."""
+
+log = telemetry.get_logger(__name__)
 
 
 class Backups:
@@ -74,6 +80,24 @@ class Backups:
         self._offsite.check_again()
         for activity in self.activities:
             activity.wake()
+
+    def finish(self) -> None:
+        """Write and upload a last step, so that a stopped game can move to another server without loss."""
+        if not self._continuous.is_enabled:
+            return
+        try:
+            step = self._continuous.cut_last()
+        except (ConnServerError, OSError) as error:
+            log.warning("backup.failed", reason=f"the last step was not written: {error}")
+            return
+        if not (self._is_offsite_continuous and self._offsite.is_uploader):
+            return
+        # Sending suffices, unless the process has just started or the remote lacks earlier files.
+        for activity in (self._sending, self._copying, self._sending):
+            activity.run_once(time.time())
+            _, copied = self._offsite.newest
+            if copied == step.position:
+                return
 
     def close(self) -> None:
         """Release the connection and the rclone process."""
@@ -210,6 +234,16 @@ class BackupJob:
         self.last_success = self._backups.last_success
         self.problem, self.problem_code = self._backups.problem(now)
         self.progress = self._backups.progress()
+
+    def finish(self) -> None:
+        """See `Finishes`. A database or remote that hangs must not hold up the stop."""
+        if self._backups is None:
+            return
+        thread = threading.Thread(target=self._backups.finish, name="finish", daemon=True)
+        thread.start()
+        thread.join(FINISH_TIMEOUT_S)
+        if thread.is_alive():
+            log.warning("backup.failed", reason="the last step was not saved and copied before the stop")
 
 
 def _format(moment: float) -> str:

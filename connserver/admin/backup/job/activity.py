@@ -30,6 +30,7 @@ class Activity:
         self._failed_at = 0.0
         self._started_at: float | None = None
         self._woken = threading.Event()
+        self._running = threading.Lock()
         self._thread = threading.Thread(target=self._repeat, name=work.__name__, daemon=True)
 
     @property
@@ -50,7 +51,11 @@ class Activity:
         self._woken.set()
 
     def run_once(self, now: float) -> None:
-        """Do the work in this thread, unless it is waiting for a retry."""
+        """Do the work in this thread, unless it is waiting for a retry. Runs never overlap."""
+        with self._running:
+            self._run(now)
+
+    def _run(self, now: float) -> None:
         if self._is_waiting(now) and not self._woken.is_set():
             return
         self._woken.clear()

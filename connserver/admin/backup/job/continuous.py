@@ -8,6 +8,8 @@ from typing import Final
 
 from connserver.admin.backup.directory import BackupDirectory
 from connserver.admin.backup.increments import Step, last_position, write_step
+from connserver.admin.backup.marks import ARCHIVE_TIMEOUT_S
+from connserver.admin.backup.write import wait_until_archived
 from connserver.admin.client import Admin
 from connserver.admin.host.database import existing_database, require_current
 from connserver.cluster.admin_api.status import GetStatus
@@ -86,6 +88,14 @@ class ContinuousBackup:
             self._last = step
             self._on_step(step)
         return step
+
+    def cut_last(self) -> Step:
+        """Like `cut`, but first wait for the archive to have everything that was acknowledged."""
+        with Admin(self._config, self._locations, lazy=True) as admin:
+            require_current(admin)
+            with existing_database(self._config) as dsn:
+                wait_until_archived(admin, dsn, ARCHIVE_TIMEOUT_S)
+        return self.cut()
 
     def close(self) -> None:
         """Disconnect from the cluster."""

@@ -29,8 +29,9 @@ HOST: Final = "127.0.0.1"
 USER: Final = "connserver"
 ONE_REQUEST: Final = ("--no-check-dest", "--s3-no-check-bucket")
 """An upload is then a single PUT, whose checksum the bucket verifies."""
-TIMEOUT_S: Final = 3_600.0
-"""For a large file on a slow line. rclone gives up much earlier on a silent one."""
+TIMEOUT_S: Final = 90.0
+MIN_BYTES_PER_S: Final = 10_000
+"""rclone itself can hang, so it is replaced after TIMEOUT_S plus the file's transfer time at this rate."""
 _ADDRESS: Final = re.compile(r"Serving remote control on .*127\.0\.0\.1:(\d+)")
 
 
@@ -53,7 +54,8 @@ class RcloneServer:
             "dstFs": self._remote.location,
             "dstRemote": name,
         }
-        if problem := self._call("operations/copyfile", request):
+        timeout_s = TIMEOUT_S + (directory / name).stat().st_size / MIN_BYTES_PER_S
+        if problem := self._call("operations/copyfile", request, timeout_s):
             self.close()  # the next process reads the configuration again, which may have been corrected
             raise rclone_error("copy", problem)
 
@@ -94,14 +96,14 @@ class RcloneServer:
         self.close()
         raise rclone_error("rcd", line)
 
-    def _call(self, method: str, request: dict[str, str]) -> str:
+    def _call(self, method: str, request: dict[str, str], timeout_s: float) -> str:
         """Return the error, or ""."""
         credentials = base64.b64encode(f"{USER}:{self._password}".encode()).decode()
         headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/json"}
         # Without a group, rclone would keep statistics for each request.
         body = json.dumps({**request, "_group": USER}).encode()
         try:
-            with closing(HTTPConnection(HOST, self._port, timeout=TIMEOUT_S)) as connection:
+            with closing(HTTPConnection(HOST, self._port, timeout=timeout_s)) as connection:
                 connection.request("POST", f"/{method}", body, headers)
                 response = connection.getresponse()
                 if response.status == HTTPStatus.OK:
