@@ -39,6 +39,8 @@ DISCARD_NEWER: Final = (
     "DELETE FROM newer",
 )
 RAISE_ERAS: Final = "UPDATE partition_groups SET era = era + 1, view = 0, round = 0, changed = 0, exact = 0"
+BEGIN_ROUND: Final = "UPDATE cluster SET round = round + 1, round_at = now() WHERE round > 0"
+"""A restored snapshot is already in the current round, so an idle group would never report it again."""
 
 
 class ArchivedWorld(Struct, frozen=True):
@@ -88,3 +90,4 @@ def go_back(connection: BoundedConnection) -> None:
     """Return to the snapshot in `objects`, and raise the eras, which fences off all existing archivers."""
     discard_newer(connection)
     connection.execute(RAISE_ERAS)
+    connection.execute(BEGIN_ROUND)
