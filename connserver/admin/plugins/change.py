@@ -205,13 +205,10 @@ def roll_out(
         removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
         approve(removals if change.action == "detach" else risks)
         accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
-        label = f"{change.action} {next(iter(plans.values())).name}"
-        with _before_switching(change, list(plans)):
-            if problem := try_mark(admin, label, show, is_urgent=change.action in ("rollback", "detach")):
-                warnings.add(problem)
-        switched = _switch_all(
-            admin, dataclasses.replace(change, accepted=accepted), plans, group_count, show
-        )
+        change = dataclasses.replace(change, accepted=accepted)
+        if problem := _prepare_switch(admin, change, plans, show):
+            warnings.add(problem)
+        switched = _switch_all(admin, change, plans, group_count, show)
         # Players have kept writing since the check, so only the switch knows who was harmed.
         harms = [impact for impact in (*_impacts(switched), *canary_impacts) if impact.harms]
         impacts = [*harms, *(impact for impact in impacts if not impact.harms)]
@@ -488,6 +485,21 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
 # --- switching ---
 
 
+def _prepare_switch(
+    admin: Admin, change: Change, plans: dict[int, PluginPlan], show: Callable[[str], None]
+) -> str:
+    """Load the new version everywhere, and mark a restore point. Return the mark's problem, or ""."""
+    with _before_switching(change, list(plans)):
+        for group, plan in plans.items():
+            _preload(admin, change, group, plan, show)
+        # Not earlier: `restore --before update` must not select a version that failed to load.
+        label = f"{change.action} {next(iter(plans.values())).name}"
+        problem = try_mark(admin, label, show, is_urgent=change.action in ("rollback", "detach"))
+        if any(plan.needs_announcement for plan in plans.values()):
+            _announce(admin, change, plans, show)
+    return problem
+
+
 def _switch_all(
     admin: Admin, change: Change, plans: dict[int, PluginPlan], group_count: int, show: Callable[[str], None]
 ) -> list[PluginChanged]:
@@ -495,11 +507,6 @@ def _switch_all(
 
     `group_count` is the number of groups before the check. Newer groups that lack the change join `plans`.
     """
-    with _before_switching(change, list(plans)):
-        for group, plan in plans.items():
-            _preload(admin, change, group, plan, show)
-        if any(plan.needs_announcement for plan in plans.values()):
-            _announce(admin, change, plans, show)
     switched: list[PluginChanged] = []
     while len(switched) < len(plans):
         groups = list(plans)
