@@ -237,6 +237,7 @@ def test_operators_see_the_same_state(today: Past, address: tuple[str, int]) -> 
     with login(address, "looker") as voice:
         assert all(Path(file).is_relative_to(ROOT) for file in voice.good("keeper.code")["files"])
     wait_for("a report of the gateway", lambda: printed_by(today.cluster, STATUS)[STATUS]["gateways"])
+    wait_for("a report of the disks", lambda: printed_by(today.cluster, STATUS)[STATUS]["database"], 30)
     now = printed_by(today.cluster, *SAME_OUTPUT, *SAME_KEYS)
     for command in SAME_OUTPUT:
         then = today.printed[command]

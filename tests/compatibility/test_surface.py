@@ -119,7 +119,8 @@ def changed_command(path: str, old: dict[str, Any], new: dict[str, Any]) -> Iter
         unchanged = ("nargs", "multiple", "default", "envvar", *([] if is_argument else ["is_flag", "count"]))
         for key in unchanged:
             is_unused = key == "default" and option["required"]  # every existing command line has a value
-            if option[key] != successor[key] and not is_unused:
+            takes_more = key == "nargs" and successor[key] == -1
+            if option[key] != successor[key] and not (is_unused or takes_more):
                 yield f"{path}: {' '.join(words)}: {key} was {option[key]}, is {successor[key]}"
         choices = set(option["type"].get("choices", ())) - set(successor["type"].get("choices", ()))
         if choices and successor["type"]["param_type"] == "Choice":

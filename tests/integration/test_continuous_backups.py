@@ -155,6 +155,7 @@ def test_a_small_disk_shortens_only_the_local_history(cluster, tmp_path, monkeyp
     job.run(time.time() + 7_200)
     steps = [*tmp_path.glob("*/*/*.step")]
     monkeypatch.setattr(housekeeping, "SPARE_BYTES", 1 << 60)
+    monkeypatch.setattr(housekeeping, "MIN_TRIM_BYTES", 1)
     job.run(time.time() + 7_200)
     assert {step.parts[-3] for step in steps if step.exists()} == {"remote"}
     assert coins(job, "") == coins(job)

@@ -142,10 +142,12 @@ def test_dev_compiles_saved_sources_and_shows_the_compilers_output() -> None:
 
 
 def told(cluster: Cluster, timeout_s: float) -> dict[str, object]:
-    """The next output line of `dev`."""
+    """The next output line of `dev`, apart from the progress of a slow check."""
     assert cluster.process is not None and cluster.process.stdout is not None
     readable, _, _ = select.select([cluster.process.stdout], [], [], timeout_s)
     assert readable, f"dev said nothing for {timeout_s} s"
     line = json.loads(cluster.process.stdout.readline())
     assert isinstance(line, dict)
+    while "still checking" in str(line.get("reload")):
+        line = json.loads(cluster.process.stdout.readline())
     return line

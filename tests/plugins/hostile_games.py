@@ -173,6 +173,8 @@ def _prepare_community(stage: Stage) -> None:
     stage.do(stage.guest, "chat.report", name=stage.bystander.user, because="rude")
     opened = stage.do(stage.staff, "friends.open", password=PASSWORD, mode="calm")
     stage.offer("invitation", opened["invitation"])
+    for player in stage.players:
+        stage.do(player, "friends.enter", invitation=opened["invitation"], password=PASSWORD)
     stage.offer("party", stage.gather(opened["room"]))
     stage.offer("queue", "default")
     stage.offer("player", *stage.staff.shared(opened["room"])["ready"])
