@@ -198,10 +198,10 @@ from connserver.storage.connection import Bounds
 from connserver.storage.ownership import ArchiveAccess
 sql.WRITE_BOUNDS = Bounds(idle_in_transaction_ms=700, lock_ms=300)
 shipped = sql._write_rows
-def pause_behind_the_fence(*arguments):
+def pause_behind_the_fence(*arguments, **options):
     # not os.kill: another thread could receive the signal, and this one would go on and commit
     signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
-    shipped(*arguments)
+    shipped(*arguments, **options)
 sql._write_rows = pause_behind_the_fence
 access = ArchiveAccess(sys.argv[1], "c" * 16, True)
 archiver = Archiver(access, 0, era=1, view=0, archived_op=0, archive_interval_ms=1,

@@ -55,7 +55,7 @@ def test_the_fence_returns_the_position_of_a_write_that_it_waited_for(postgres: 
         waiting = pool.submit(second.execute, FENCE, fence(9))
         wait_for("the lock wait", lambda: wait_event(postgres, pid) == ("active", "Lock"))
         first.commit()
-        ((previous_op, *_, previous_at),) = waiting.result()
+        ((previous_op, *_, previous_at, _),) = waiting.result()
     assert (previous_op, previous_at) == written
 
 
