@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from connserver import telemetry
 from connserver.cluster.admin_api.recovery import (
+    ARCHIVE_CACHE_S,
     ArchiveFailed,
     ArchiveOwner,
     ArchiveTaken,
@@ -43,8 +44,6 @@ RETRY_S = Backoff(0.5, 5.0)
 CHECK_S = 30.0
 """A raised row is checked again after this time, because PostgreSQL may have been restored from a backup.
 Unchanged groups are skipped, so that PostgreSQL can stay idle."""
-CACHE_S = 2.0
-"""How long the state read from the archive is cached."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log)
@@ -166,8 +165,8 @@ class ArchiveEras:
     def state(self, group: int) -> GroupArchive | Pending | ArchiveFailed:
         """Return the state of a group in the archive, or `Pending` while it is being read."""
         now = self._loop.time()
-        known = self._states.setdefault(group, _ArchiveState(now - 2 * CACHE_S))
-        if not known.is_reading and now - known.at > CACHE_S:
+        known = self._states.setdefault(group, _ArchiveState(now - 2 * ARCHIVE_CACHE_S))
+        if not known.is_reading and now - known.at > ARCHIVE_CACHE_S:
             known.is_reading = True
             known.archived, known.error = None, ""
             self._run(lambda: archived_group(self._access(), group), self._read_done, group, 0)

@@ -20,6 +20,7 @@ from connserver.admin.roles import OPERATOR
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.recovery import (
+    ARCHIVE_CACHE_S,
     ArchiveFailed,
     ArchiveOwner,
     ArchiveTaken,
@@ -116,6 +117,8 @@ def recover(
         _take_archive(admin, plan)
     if rewind.rewinds and len(sources) < len(status.groups):
         warn("The other groups are rolled back too, but stay down until `cs-cluster recover --all`.")
+        # From another node's cache, the next command would take a superseded log for the current one.
+        admin.clock.sleep(ARCHIVE_CACHE_S)
     result = _begin_eras(admin, sources)
     return _release_loans(admin, result, warn) if can_lend and not rewind.rewinds else result
 

@@ -19,6 +19,8 @@ from connserver.cluster.admin_api.base import (
 from connserver.cluster.states import ReplicaStateName
 from connserver.protocol.records import Number, fallback
 
+ARCHIVE_CACHE_S: Final = 2.0
+"""How long a gossip process caches what it has read about a group in the archive."""
 REPLICA_CONFIG: Final = "an era, a number and one or three nodes"
 ReplicaConfig: TypeAlias = Annotated[tuple[Number, Number, list[str]], Meta(description=REPLICA_CONFIG)]
 
