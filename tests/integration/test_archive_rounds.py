@@ -161,9 +161,10 @@ def test_all_groups_roll_back_to_a_consistent_cut(groups: Groups) -> None:
     assert [(cut.source, cut.target, cut.count, cut.without) for cut in world.cut] == [(0, 1, 1, "cause")]
     assert world.complete_at
     groups.connection.close()
-    before = sql.current_round(groups.connection)
-    take_over(access(groups.dsn), None, [], back=True)
-    assert sql.current_round(groups.connection) > before, "even an idle group must write its round"
+    with psycopg.connect(groups.dsn, autocommit=True) as reader:
+        before = sql.current_round(reader)
+        take_over(access(groups.dsn), None, [], back=True)
+        assert sql.current_round(reader) > before, "even an idle group must write its round"
     assert [groups.newest(group) for group in range(GROUPS)] == [{"coin"}, set(), set()]
     assert archived_world(groups.dsn).cut == []
     again = access(groups.dsn).connect("test", sql.WRITE_BOUNDS)

@@ -177,7 +177,7 @@ def test_the_state_of_the_archive_is_returned_once_it_is_read(database: Database
         states = [shell.state(4), shell.state(4)]
         await until(lambda: shell.state(4) != Pending())
         states.append(shell.state(4))
-        shell._states[4].at -= 2 * archive_eras.CACHE_S
+        shell._states[4].at -= 2 * archive_eras.ARCHIVE_CACHE_S
         states.append(shell.state(4))
         await until(lambda: shell.state(4) != Pending())
         states.append(shell.state(4))
