@@ -24,8 +24,8 @@ from connserver.supervisor.interface.task_file import running_task
 if TYPE_CHECKING:
     import psutil
 
-SHUTDOWN_TIMEOUT_S: Final = 45.0
-"""Processes stop in four stages of at most ten seconds each; the rest is a margin."""
+SHUTDOWN_TIMEOUT_S: Final = 55.0
+"""Processes stop in five stages of at most ten seconds each; the rest is a margin."""
 POLL_INTERVAL_S: Final = 0.05
 
 
