@@ -133,6 +133,8 @@ def new_staging(config: ClusterConfig) -> Path:
 def clear_staging(config: ClusterConfig, cluster_id: str = "") -> None:
     """Delete any assembled backup, or only the one for this id: another restore may have taken over."""
     staging = restore_folder(config) / STAGING
-    if os.path.lexists(staged_backup(config, cluster_id) if cluster_id else staging):
+    if cluster_id and not os.path.lexists(staged_backup(config, cluster_id)):
+        return
+    if os.path.lexists(staging):
         with acting_as(owner_of(restore_folder(config).parent)):
             system.remove_tree(staging)

@@ -171,7 +171,7 @@ func _join() -> void:
 
 func _on_left(why: String) -> void:
 	_show_delayed(INF)
-	# The bound argument keeps this world alive, even if an earlier handler joins it anew.
+	# The bound argument keeps this world alive, even if an earlier handler joins it again.
 	_client._session.deferred.append(_emit_left_of.bind(self, why))
 
 
