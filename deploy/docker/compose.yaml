@@ -12,7 +12,7 @@ x-node: &node
   secrets: [cluster, dsn]
   depends_on: [postgres]
   restart: unless-stopped
-  stop_grace_period: 60s         # a graceful shutdown takes up to 45 seconds
+  stop_grace_period: 60s         # a graceful shutdown takes up to 55 seconds
   mem_limit: 2g
 
 x-settings: &settings

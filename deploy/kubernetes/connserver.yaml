@@ -111,7 +111,7 @@ spec:
         app: connserver
         part: node
     spec:
-      terminationGracePeriodSeconds: 60  # a graceful shutdown takes up to 45 seconds
+      terminationGracePeriodSeconds: 60  # a graceful shutdown takes up to 55 seconds
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
