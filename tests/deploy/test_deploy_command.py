@@ -177,6 +177,7 @@ def test_updates_change_only_what_differs_and_keep_the_servers_own_files(machine
     assert not [*(machine.home / "uploads").iterdir()]
 
 
+@pytest.mark.timeout(600)
 def test_a_failed_or_interrupted_deployment_leaves_one_version_serving(machine):
     machine.deploy()
     machine.edit("broken")
@@ -230,7 +231,8 @@ def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
     assert "was not copied to offsite:" in machine.deploy(status=1)
 
     machine.write("cluster.toml", working)
-    machine.run(f"cp /var/lib/connserver/vale/backups.d/*.backup {machine.folder}/copy.backup")
+    newest = machine.run("ls -t /var/lib/connserver/vale/backups.d/*.backup").splitlines()[0]
+    machine.run(f"cp {newest} {machine.folder}/copy.backup")
     restore = "--from", str(machine.folder / "copy.backup")
     assert "already has game data" in machine.deploy(*restore, status=1)
 
