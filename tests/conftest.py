@@ -21,6 +21,7 @@ ROOT = Path(__file__).resolve().parent
 ORDER = (
     "smoke",
     "failures",
+    "deploy",
     "clients",
     "integration/test_docs.py",
     "compatibility",
