@@ -33,6 +33,7 @@ from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
+from connserver.protocol.ids import split_base_op
 from connserver.supervisor.interface.task_file import is_task_running
 from connserver.util.files import replace_file
 
@@ -291,6 +292,8 @@ def _try_start_group(admin: Admin, route: Route, alive: set[str]) -> bool:
         return False
     requests = [InspectReplica(group=route.group, node=node) for node in nodes]
     logs = [admin.call(request, timeout_s=REPLY_TIMEOUT_S) for request in requests]
-    if not any(log.base for log in logs):
+    # A group that a split has created may already have begun an empty log by itself, below the archive's op.
+    restored = [log for log in logs if log.base not in (0, split_base_op(route.group))]
+    if not restored:
         admin.call(BeginEra(group=route.group, node=nodes[0], archive=True), timeout_s=REPLY_TIMEOUT_S)
-    return any(log.base and log.status == "normal" for log in logs)
+    return any(log.status == "normal" for log in restored)

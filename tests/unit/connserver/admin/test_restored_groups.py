@@ -1,0 +1,20 @@
+"""After a restore, each group begins its log after the archive's last op, exactly once."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from connserver.admin.backup.restore import _try_start_group
+from connserver.cluster.admin_api.recovery import BeginEra
+from connserver.protocol.ids import split_base_op
+from tests.support.status import NODES, route
+
+
+@pytest.mark.parametrize(
+    ("base", "has_started"), [(0, False), (split_base_op(1), False), (split_base_op(1) + 22, True)]
+)
+def test_the_empty_log_of_a_split_group_is_not_a_restored_one(base, has_started):
+    admin = Mock()
+    admin.call.return_value = Mock(base=base, status="normal")
+    assert _try_start_group(admin, route(1), set(NODES)) == has_started
+    assert isinstance(admin.call.call_args.args[0], BeginEra) != has_started
