@@ -323,6 +323,7 @@ class Group:
         self.sync.shared.plugins_changed(former)
         self.executor.plugins_changed()
         self.scheduler.periodic_tasks.plugins_changed()
+        self.scheduler.rewrites.plugins_changed()
         self.room_services.members.load()
         self._start_world_time()
         self.states.refresh()

@@ -406,16 +406,20 @@ def _approve(risks: Risks, *, yes: bool = False, allow_harm: bool = False) -> No
     from connserver.admin.plugins.consent import Risks
 
     flags = risks.missing_flags(yes=yes, allow_harm=allow_harm)
+    has_doubts = bool(risks.doubts) and not (yes or allow_harm or risks.harms) and deletions.is_attended()
     is_open = {
         "delete this data": risks.deletes and not yes,
         "harm this data": risks.harms and not allow_harm,
         "lose these values": risks.resets and not (yes or allow_harm),
+        "hide or change these values": has_doubts,
         "break these clients": risks.client_breaks and not yes and deletions.is_attended(),
     }
     effects = " and ".join(effect for effect in is_open if is_open[effect])
     shown = risks if effects else Risks(risks.deletes, risks.resets)  # the report has the rest
     for line in (*shown.describe_losses(), *shown.client_breaks):
         echo(line, err=True)
+    if has_doubts:
+        echo("\n".join(risks.doubts), err=True)
     question = f"Change the plugin and {effects}?"
     if flags and (yes or not confirmation.at_terminal()):
         raise ClusterError(f"{question} Confirm with {' '.join(flags)}")

@@ -60,7 +60,10 @@ class FeatureLevel(IntEnum):
     """Migrations of types and arguments, discarded work, prizes that wait for failed scores, the segments of
     the history, game states, gates, searches, methods of any kind, and friend requests."""
     RESTORES = 10
-    """Archivers list the objects that they change, for continuous backups."""
+    """Archivers list the objects that they change, for continuous backups.
+
+    A rollback rewrites objects, and plugins can declare an edition.
+    """
 
 
 KNOWN: Final = max(FeatureLevel)

@@ -90,6 +90,7 @@ CriticalAlertName = Literal[
     "log-full",
     "worker-full",
     "object-damaged",
+    "object-unreadable",
     "plugin-unloadable",
     "archive-incomplete",
     "storage-foreign",

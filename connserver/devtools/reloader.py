@@ -320,7 +320,9 @@ class Reloader:
     def _sync(self, *forced: str) -> Synced:
         with self._connect() as admin:
             parked = sum(not call.job for call in list_parked_calls(admin).calls)
-            synced = sync_plugins(admin, self._folders, forced, self._report_scan)
+            synced = sync_plugins(
+                admin, self._folders, forced, self._report_scan, can_ask=system.can_read_terminal()
+            )
         return replace(synced, parked=parked)
 
     @contextmanager
@@ -342,11 +344,14 @@ def sync_plugins(
     timeout_ms_by_folder: Mapping[Path, int],
     forced: Sequence[str] = (),
     show: Callable[[str], None] = ignore,
+    *,
+    can_ask: bool = False,
 ) -> Synced:
     """Make every group run exactly the plugins in these folders, with these handler time limits.
 
     A plugin that was loaded from another folder is reloaded from its current one. Raises ClusterError at the
     first rejection, and instead of a reload that would delete data, or harm it unless the plugin is `forced`.
+    With `can_ask`, hiding stored values counts as harm, even without an edition.
     """
     groups = all_groups(admin)
     running = running_plugins(admin, groups)
@@ -376,7 +381,9 @@ def sync_plugins(
             )
         elif outdated:
             path = [] if all(plugin.folder == source for plugin in copies) else [source]
-            approve = partial(_refuse_losses, name, ["reload", name, *path], allow_harm=change.allow_harm)
+            approve = partial(
+                _refuse_losses, name, ["reload", name, *path], allow_harm=change.allow_harm, can_ask=can_ask
+            )
             rollouts[name] = _roll_out_locally(
                 admin, change, [plugin.group for plugin in outdated], approve, show=show
             )
@@ -386,7 +393,9 @@ def sync_plugins(
     return Synced(changed, invisible, impacts=[text for each in rollouts.values() for text in each.impacts])
 
 
-def _refuse_losses(plugin: str, words: Sequence[str], risks: Risks, *, allow_harm: bool = False) -> None:
+def _refuse_losses(
+    plugin: str, words: Sequence[str], risks: Risks, *, allow_harm: bool = False, can_ask: bool = False
+) -> None:
     """Cancel a change that needs consent, because saving a file must not wreck the game by mistake."""
     if flags := risks.missing_flags(allow_harm=allow_harm):
         command = f"cs-cluster plugin {system.shell_words(*words, *risks.missing_flags())}"
@@ -395,6 +404,8 @@ def _refuse_losses(plugin: str, words: Sequence[str], risks: Risks, *, allow_har
             "with empty game data, stop `dev` and run `cs-cluster reset`"
         )
         raise HarmRefused(message, plugin) if flags == [ALLOW_HARM] else ClusterError(message)
+    if can_ask and risks.doubts and not allow_harm:
+        raise HarmRefused(" ".join(risks.doubts), plugin)
 
 
 async def _in_daemon_thread(work: Callable[[], T]) -> T:

@@ -18,7 +18,8 @@ class Impact(Struct, frozen=True):
     """A sentence, in which `{}` stands for the `count` and its `noun`.
 
     `deletes` and `harms` each need a consent of their own. With `is_partial`, the count is only a lower
-    bound. `affected` names players as "user NAME", and other objects by kind and ID.
+    bound. `affected` names players as "user NAME", and other objects by kind and ID. With `asks`, it would
+    be a harm in the newest edition, so an operator at a terminal is asked.
     """
 
     text: str
@@ -29,6 +30,7 @@ class Impact(Struct, frozen=True):
     harms: bool = False
     example: str = ""
     affected: tuple[str, ...] = ()
+    asks: bool = False
 
     def __str__(self) -> str:
         amount = counted(self.count, self.noun)

@@ -15,8 +15,9 @@ class InvisibleField(Struct, frozen=True):
     * `field`: its path, such as "ships" or "merchants.*.wins"; empty if the whole kind is no longer declared.
     * `objects`: the number of objects that have it, or None if unknown.
     * `schema`: the kind's current schema version.
-    * `successor`: a new field that may be this one renamed; empty if there is no candidate. For a whole
-      kind, it is the kind that a migration has renamed to this name.
+    * `successor`: the new field, if exactly one is new and exactly one is removed. For a whole kind, it is
+      the kind that a migration has renamed to this name.
+    * `new_fields`: the fields that are new beside it.
     """
 
     kind: str
@@ -24,6 +25,7 @@ class InvisibleField(Struct, frozen=True):
     objects: int | None
     schema: int
     successor: str = ""
+    new_fields: tuple[str, ...] = ()
 
     def row(self) -> dict[str, Any]:
         """Return the field as a dict, for messages between processes and `--json`."""
@@ -32,7 +34,14 @@ class InvisibleField(Struct, frozen=True):
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> InvisibleField:
         """Rebuild a field from the output of `row`."""
-        return cls(row["kind"], row["field"], row["objects"], row["schema"], row["successor"])
+        return cls(
+            row["kind"],
+            row["field"],
+            row["objects"],
+            row["schema"],
+            row["successor"],
+            tuple(row.get("new_fields", ())),
+        )
 
     def __str__(self) -> str:
         """Return a warning that tells the game's author how to rename or delete the field."""
@@ -50,11 +59,12 @@ class InvisibleField(Struct, frozen=True):
                 f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}}); rooms and parts must keep their names'
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
+        added = f" New beside it: {', '.join(self.new_fields)}." if self.new_fields else ""
         cost = ". Until then, each write to such an object is slower" if "." in self.field else ""
         return (
             f"kind {self.kind}: {self.field} is no longer declared, and is now invisible. It stays "
-            f"stored{where}, and reappears when you declare it again. To rename it, declare the kind with "
-            f'schema={to}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
+            f"stored{where}, and reappears when you declare it again.{added} To rename it, declare the kind "
+            f'with schema={to}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
             f'"{successor}"}}). To delete it, write dropped=["{self.field}"] instead{cost}'
         )
 

@@ -7,7 +7,8 @@ entry in the field `merchants`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from connserver.plugin.declarations import MigrationDeclaration
@@ -26,7 +27,12 @@ class DeclaredMigration:
     function: Callable[[Fields], Fields]
     moved: Mapping[str, str]
     dropped: tuple[str, ...] = ()
-    converts: bool = False
+    converted: Mapping[str, Convert] = field(default_factory=dict)
+
+    @property
+    def converts(self) -> bool:
+        """Whether it runs functions of the game."""
+        return bool(self.converted)
 
     def __call__(self, fields: Fields) -> Fields:
         """Migrate the fields of one object."""
@@ -45,13 +51,26 @@ def declare_renames(
     _check_paths(renamed, dropped, source)
     forwards = {path: forward for path, (forward, _) in converted.items()}
     backwards = {path: back for path, (_, back) in converted.items() if back}
-    up = DeclaredMigration(_up(renamed, dropped, forwards), dict(renamed), dropped, bool(converted))
+    up = DeclaredMigration(_up(renamed, dropped, forwards), dict(renamed), dropped, forwards)
     moved_back = {_sibling(path, name): path.rpartition(".")[2] for path, name in renamed.items()}
-    down = DeclaredMigration(_down(renamed, backwards), moved_back, (), bool(converted))
+    down = DeclaredMigration(_down(renamed, backwards), moved_back, (), backwards)
     declared = [MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source)]
     if backwards.keys() == forwards.keys():
         declared.append(MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source))
     return declared
+
+
+def keeping_none(converted: Conversions) -> Conversions:
+    """Return these conversions, of which `str`, `int` and `float` leave None as it is."""
+
+    def guarded(convert: Convert) -> Convert:
+        return partial(_unless_none, convert) if convert in (str, int, float) else convert
+
+    return {path: (guarded(forward), back and guarded(back)) for path, (forward, back) in converted.items()}
+
+
+def _unless_none(convert: Convert, value: Any) -> Any:
+    return None if value is None else convert(value)
 
 
 def _sibling(path: str, name: str) -> str:

@@ -28,9 +28,10 @@ from connserver.plugin.declarations import (
     as_names,
     checked_callback,
 )
+from connserver.plugin.editions import RULES, Rule, edition_problem
 from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
 from connserver.plugin.imports.packages import PluginPackage
-from connserver.plugin.migrations import declare_renames
+from connserver.plugin.migrations import declare_renames, keeping_none
 from connserver.plugin.providers import Provider
 from connserver.plugin.renames import Renames
 from connserver.plugin.retention import Retention
@@ -59,11 +60,12 @@ _is_kind_name = re.compile(r"[a-z][a-z0-9_-]{0,47}\Z").match
 class Plugin:
     """The registry of a plugin's object kinds, rooms and handlers, which are declared with its decorators.
 
-    Create one `Plugin` per plugin directory. `name` and `version` must match `plugin.toml`.
+    Create one `Plugin` per plugin directory. `name` and `version` must match `plugin.toml`. New games
+    should declare the newest [`edition`](plugins.md#editions), which has the safest rules.
 
     Example:
 
-        plugin = Plugin("garden", "1.0")
+        plugin = Plugin("garden", "1.0", edition=2027)
 
         @plugin.kind("gardener")
         class Gardener(Object):
@@ -75,7 +77,7 @@ class Plugin:
             return me.apples
     """
 
-    def __init__(self, name: str, version: str) -> None:
+    def __init__(self, name: str, version: str, *, edition: int = 0) -> None:
         self.name = name
         self.version = version
         self.kinds: list[KindDeclaration] = []
@@ -114,6 +116,9 @@ class Plugin:
             )
         if not version:
             self.source.refuse(f"plugin {name}: the version is empty")
+        if problem := edition_problem(edition):
+            self.source.refuse(f"plugin {name}: {problem}")
+        self.rules = RULES[edition]
 
     def kind(
         self,
@@ -512,6 +517,8 @@ class Plugin:
         if renamed or dropped or conversions:
             if down:
                 source.refuse("migrate: `renamed` and `dropped` also migrate back; omit `down`")
+            if Rule.NONE_STAYS_NONE in self.rules:
+                conversions = keeping_none(conversions)
             self.migrations += declare_renames(
                 kind, to, dict(renamed or {}), as_names(dropped), conversions, source
             )

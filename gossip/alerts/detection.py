@@ -44,7 +44,12 @@ JOB_ALERTS: dict[str, AlertName] = {
 def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[Alert]:
     """Alerts that follow from the cluster's state."""
     alerts = [*_nodes(cluster), *_processes(cluster), *_storage(cluster), *_plugins(cluster)]
-    alerts += [*_memory(cluster), *_damaged_objects(cluster), *_behind(cluster)]
+    alerts += [
+        *_memory(cluster),
+        *_damaged_objects(cluster),
+        *_unreadable_objects(cluster),
+        *_behind(cluster),
+    ]
     if cluster.is_isolated:
         return [_isolation(cluster), *alerts]
     alerts += _sql_views(cluster)
@@ -224,12 +229,25 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
             yield Alert("worker-filling", f"group:{row.group}", text)
 
 
+def _unreadable_objects(cluster: ClusterState) -> Iterable[Alert]:
+    for _, row in _workers(cluster):
+        for entry in row.damaged:
+            if "schema" in entry:
+                text = (
+                    f"The plugins of group {row.group} cannot read some objects of kind {entry['kind']}, "
+                    f"such as {entry['oid']} in schema {entry['schema']}. They stay stored, but calls to "
+                    "them fail. Load a version that can read them with `cs-cluster plugin reload`."
+                )
+                yield Alert("object-unreadable", f"group:{row.group}", text)
+
+
 def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
     """One alert per damaged object, although every replica of its group reports it."""
     damaged = {
         str(entry.get("oid")): (row.group, entry.get("kind"))
         for _, row in _workers(cluster)
         for entry in row.damaged
+        if "schema" not in entry
     }
     for oid, (group, kind) in damaged.items():
         effect = (

@@ -7,7 +7,7 @@ Invariant: a table is complete and consistent from the start; a change of plugin
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from math import inf
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from connserver.errors import (
 )
 from connserver.limits import DEFAULT_SEND_HZ
 from connserver.plugin.declarations import Presence
+from connserver.plugin.editions import Rule
 from connserver.plugin.providers import Provider
 from connserver.plugin.registry import Plugin
 from connserver.plugin.renames import Renames
@@ -223,6 +224,8 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     """By plugin, something that its parts do and release 0.5.0 cannot."""
     warnings: list[str] = field(default_factory=list)
     """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
+    rules: dict[str, tuple[Rule, ...]] = field(default_factory=dict)
+    """By plugin, those of its edition."""
     conversions: dict[str, Conversions] = field(default_factory=dict)
     """By plugin."""
     retentions: list[Retention] = field(default_factory=list)
@@ -334,10 +337,19 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         declared = (listed for forms in self.former_forms.values() for listed in forms.own.values())
         return [str(migration) for listed in declared for migration in listed]
 
-    def uses_migrations_of(self, newer: Plugin) -> bool:
-        """Whether the table needs a rolled-back version to read the values that it has written."""
-        kinds, forms = self.kinds.by_name.values(), self.former_forms.get(newer.name)
+    def travels(self, kind: Kind) -> bool:
+        """Whether groups send each other the objects of a kind, whatever versions they run."""
+        return kind.cls in self.entities or any(state.kind is kind for state in self.all_states)
+
+    def uses_migrations_of(self, newer: Plugin, rewritten: Container[str] = ()) -> bool:
+        """Whether the table needs a rolled-back version to read the values that it has written.
+
+        The `rewritten` kinds have no such values.
+        """
+        kinds = [kind for kind in self.kinds.by_name.values() if kind.name not in rewritten]
         used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
+        used.update(step for kind in kinds for step in kind.undone.values())
+        forms = self.former_forms.get(newer.name)
         uses_types = forms is not None and not forms.used.isdisjoint(newer.type_migrations)
         return uses_types or any(each.function in used for each in newer.migrations)
 
@@ -366,16 +378,13 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     def refuse_unreadable(self, store: Store, running: PluginTable | None = None) -> None:
         """PluginLoadError if objects are stored in a schema that cannot be migrated to the plugin's.
 
-        Entities that are too new for the group's `running` plugins as well are tolerated. They have arrived
-        from a group with a later version, and this group must be able to start in order to get that version.
+        Schemas that the group's `running` plugins cannot read either are tolerated. The group must be able to
+        start, and to get a version that can.
         """
         stored = dict(store.schemas())
         for name, schemas in stored.items():
-            kind = running.kinds.by_name.get(name) if running is not None else None
-            if kind is not None and issubclass(kind.cls, Entity):
-                stored[name] = {
-                    schema for schema in schemas if kind.down.keys() >= set(range(kind.schema, schema))
-                }
+            if running is not None and name in running.kinds.by_name:
+                stored[name] = schemas.intersection(running.kinds.by_name[name].readable_schemas())
         self.refuse_schemas(stored)
 
     def refuse_schemas(self, stored: Mapping[str, set[int]]) -> None:

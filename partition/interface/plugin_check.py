@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 from connserver import system
 from connserver.config import ClusterConfig
+from connserver.plugin.editions import describe_newest
 from partition.declared.legacy import reload_notes
 from partition.versions.version_manager import new_version_manager
 
 __all__ = ["load_as_workers_do"]
 
 
-def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> set[str]:
+def load_as_workers_do(
+    config: ClusterConfig, staging_folder: Path, on_edition: Callable[[str], None] = lambda text: None
+) -> set[str]:
     """Load each group's plugins into this process, under `worker_memory_mb`. Raises PluginLoadError.
 
-    Returns what a reload would change if a release before 0.6.0 has stored the running versions.
+    Returns what a reload would change if a release before 0.6.0 has stored the running versions. `on_edition`
+    gets what the newest edition would change for a plugin.
     """
     group_by_plugin_set = {
         tuple(plugin.in_group(group) for plugin in config.plugins): group
@@ -32,4 +37,7 @@ def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> set[str]:
             versions.load(None, {})
         for name, conversions in versions.current.table.conversions.items():
             notes.update(reload_notes(name, conversions.differences, is_certain=False))
+        for name, rules in versions.current.table.rules.items():
+            if text := describe_newest(name, rules):
+                on_edition(text)
     return notes

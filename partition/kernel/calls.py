@@ -262,6 +262,7 @@ class Calls:
             sender=call.sender,
             client_waits=call.deferred and continuation != 0 and caller.is_client,
             position=call.position,
+            awaited_by=call.then,
         )
         method = self._outcomes.dispatcher.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
@@ -356,7 +357,9 @@ class Calls:
 
     def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:
         """Apply the outcome of a call, and return its result to its continuation or to `question`."""
-        request = PendingRequest.of_call(call.continuation) if call.continuation else question
+        request = (
+            PendingRequest.of_call(call.continuation, call.awaited_by) if call.continuation else question
+        )
         if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
             outcome.deferred = False  # like the previous release, whose workers could not answer the request
         self._outcomes.apply(outcome, call.caller, request)
@@ -381,9 +384,7 @@ class Calls:
             self._outcomes.apply_effects(outcome, caller, request)
             return
         self._outcomes.apply_effects(outcome, caller)
-        result = as_sent(
-            request.continuation, outcome, caller, unchanged=not (footprint or outcome.is_durable)
-        )
+        result = as_sent(request, outcome, caller, unchanged=not (footprint or outcome.is_durable))
         if footprint and reports_failure(result):
             # An earlier step has committed, for example by taking gold, and this one fails. Unless it gives
             # the gold back, the caller must learn that repeating the call would take it again; see
@@ -454,7 +455,7 @@ class Calls:
             caller=continuation.caller,
             continuation=0,
         )
-        self.moving.send_then(call, result, continuation.question)
+        self.moving.send_then(call, replace(result, awaited_by=continuation.then), continuation.question)
 
     def resume(self, body: int, then: CallObject, result: Return, question: PendingRequest | None) -> None:
         """Run a continuation that has caught up with its object. It is stored first, so it can be parked."""
@@ -465,7 +466,7 @@ class Calls:
         self, body: int, then: CallObject, result: Result, error: ClientError, failures: int
     ) -> None:
         """Turn a `then` that has failed as a transaction back into a continuation, which can be parked."""
-        question = PendingRequest.of_call(then.continuation) if then.continuation else None
+        question = PendingRequest.of_call(then.continuation, then.awaited_by) if then.continuation else None
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
         self.on_return(Return(oid, result.value, Refusal.of(result.failure())), failures, error)
 
@@ -536,7 +537,7 @@ class _Then(Work):
         return self.continuation.arguments
 
     def operation(self) -> Return:
-        return self.result
+        return replace(self.result, awaited_by=self.continuation.then)
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         error = guarded(guard, key_of("then", format_oid(self.key)), self.continuation.then)

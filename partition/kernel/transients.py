@@ -247,7 +247,7 @@ class Transients:
         kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
         if kind is None or values.need_conversion(kind):
             self._store.restore_later(oid, values)
-            if kind is not None and values.schema <= kind.schema:
+            if kind is not None and values.schema <= kind.readable_schemas()[-1]:
                 self._convert_object(oid)
                 self.save(partition_of(oid))
         else:

@@ -105,6 +105,7 @@ def _build(
         if plugin.name in table.plugins:
             raise PluginLoadError(f"plugin {plugin.name} is listed twice; a plugin can be attached once")
         table.plugins[plugin.name] = plugin.version
+        table.rules[plugin.name] = plugin.rules
         table.providers += plugin.providers
         plugin.renamed_kinds.check([kind.name for kind in plugin.kinds])
         table.retentions += plugin.retentions

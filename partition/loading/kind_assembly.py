@@ -32,6 +32,7 @@ from partition.loading.inherited_markers import MARKERS, assignments, marked_def
 from partition.loading.signatures import type_hints
 from partition.loading.world_kinds import with_world_options
 from partition.objects.schema.fields import field_type
+from partition.objects.schema.identity import identity_of
 from partition.objects.schema.kinds import REQUIRED, Field, Kind, Migration
 from partition.objects.schema.shared_fields import check_shared
 from partition.objects.tracking.decoded_fields import DecodedField
@@ -81,6 +82,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
                 f"kind {declared.name}: the fixed option {name!r} is {value!r}; use a JSON value, such as a "
                 "string, a number or a list"
             )
+    up = _migrations(plugin, declared, down=False)
     kind = Kind(
         name=stored_name,
         cls=cls,
@@ -89,7 +91,8 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         fields=fields,
         index=declared.index,
         unique=declared.unique,
-        up=_migrations(plugin, declared, down=False),
+        up=up,
+        identities={to: identity_of(step) for to, step in up.items()},
         down=_migrations(plugin, declared, down=True),
         undo=declared.undo,
         fixed=declared.fixed,
@@ -111,9 +114,14 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
 def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     """Add the migrations down of a newer version; those of the attached version take precedence."""
     for declared in newer.kinds:
-        kind = kinds.get(newer.renamed_kinds.stored(declared.name))
-        if kind is not None and kind[0].plugin == newer.name:
-            kind[0].down = {**_migrations(newer, declared, down=True), **kind[0].down}
+        kind, _ = kinds.get(newer.renamed_kinds.stored(declared.name), (None, None))
+        if kind is None or kind.plugin != newer.name:
+            continue
+        kind.down = {**_migrations(newer, declared, down=True), **kind.down}
+        up = _migrations(newer, declared, down=False)
+        undone = {to: step for to, step in up.items() if to > kind.schema and to - 1 in kind.down}
+        kind.undone = {**undone, **kind.undone}
+        kind.identities = {**{to: identity_of(step) for to, step in undone.items()}, **kind.identities}
 
 
 def _check_downtime_field(declared: KindDeclaration, fields: dict[str, Field]) -> None:

@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, cast
 
 from connserver.config.plugin_manifest import CLASSIC, NATIVE, PYTHON, Manifest, check_needs, read_manifest
 from connserver.errors import PluginLoadError
+from connserver.plugin.editions import RULES, edition_problem
 from connserver.plugin.imports import hooks
 from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.registry import Plugin
@@ -82,6 +83,8 @@ def load_manifest(manifest: Manifest, source: PackageSource = _new_package) -> P
 def _load(manifest: Manifest, source: PackageSource) -> Plugin:
     if manifest.language == PYTHON:
         return import_plugin(manifest, source)
+    if problem := edition_problem(manifest.edition):
+        manifest.refuse(problem)
     module, function = HOSTS[manifest.language]
     try:
         # imported only when needed, because it takes time and may lack its dependencies
@@ -89,6 +92,7 @@ def _load(manifest: Manifest, source: PackageSource) -> Plugin:
     except ImportError as error:
         manifest.refuse(f"language = {manifest.language!r} is not supported by this installation: {error}")
     plugin: Plugin = getattr(host, function)(manifest)
+    plugin.rules = RULES[cast(int, manifest.edition)]
     _check_names(plugin, manifest)
     return plugin
 

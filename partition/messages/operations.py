@@ -464,6 +464,8 @@ class CallObject(Operation, tag="call"):
     client_waits: bool = False
     position: int = 0
     failures: int = 0
+    awaited_by: str = ""
+    """See `Return`."""
 
     @property
     def plain_arguments(self) -> Fields:
@@ -478,6 +480,7 @@ class Return(Operation, tag="result"):
     * `unchanged`: the call has committed nothing. Earlier releases set it only for HTTP requests.
     * `is_partial`: the call has failed after steps that remain committed.
     * `is_parked`: a `then` within the call has failed with `error`. The result follows when it is retried.
+    * `awaited_by`: the name of the `then`, with which the check of an update tests the value on its way.
     """
 
     continuation: int
@@ -487,6 +490,7 @@ class Return(Operation, tag="result"):
     unchanged: bool = False
     is_partial: bool = False
     is_parked: bool = False
+    awaited_by: str = ""
 
 
 class ObjectDeleted(Operation, tag="object.deleted"):

@@ -54,11 +54,13 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     new_user: bool = False
     continuation: int = 0
     footprint: frozenset[str] = frozenset()
+    awaited_by: str = ""
+    """See `Return`."""
 
     @staticmethod
-    def of_call(continuation: int) -> PendingRequest:
+    def of_call(continuation: int, awaited_by: str = "") -> PendingRequest:
         """Return the request of a `ctx.call` whose result this continuation awaits."""
-        return PendingRequest(0, 0, (0, 0, 0), "", None, continuation=continuation)
+        return PendingRequest(0, 0, (0, 0, 0), "", None, continuation=continuation, awaited_by=awaited_by)
 
     @property
     def kind(self) -> RequestType:

@@ -55,6 +55,8 @@ class LiveObjects:
         self._kept_idle: dict[int, int] = {}
         """The stored sizes of the large idle objects that stay live, least recently used first."""
         self._kinds = Kinds()
+        self._failed_loads: dict[str, Image] = {}
+        """By kind, the latest image that these kinds could not load."""
         self.snapshots: Snapshots | None = None
         """None on a backup."""
         self._unread_transients: dict[int, TransientValues] = {}
@@ -89,6 +91,7 @@ class LiveObjects:
             if not (self._has_transients(self._live[oid]) and self._is_plain(oid))
         ]
         self._kinds = kinds
+        self._failed_loads.clear()
         self._live.clear()
         self._unread_transients = carried_over
         for oid in with_values:
@@ -380,7 +383,11 @@ class LiveObjects:
         return self._load(image, kind, None if saved is None else saved.values)
 
     def _load(self, image: Image, kind: Kind, transients: Mapping[str, Any] | None) -> Object:
-        live = kind.load(image)
+        try:
+            live = kind.load(image)
+        except PluginLoadError:
+            self._failed_loads[kind.name] = image
+            raise
         if transients is not None:
             self._restore(live, kind, transients)
         # Only now, because a callback's time limit may interrupt the loading.
@@ -388,6 +395,10 @@ class LiveObjects:
         if kind.plugin:
             self._unread_transients.pop(image.oid, None)
         return live
+
+    def already_live(self, oid: int) -> Object | None:
+        """Like `live`, but never load the object."""
+        return self._live.get(oid)
 
     def is_live(self, oid: int, instance: Object) -> bool:
         """Whether an instance is still the live object, which has been neither deleted nor replaced."""

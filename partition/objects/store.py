@@ -261,6 +261,15 @@ class Store(LiveObjects):
         """Return the images of all damaged objects."""
         return [self._images[oid] for oid in self._suspect_images if self.is_damaged(oid)]
 
+    def unreadable(self) -> Iterator[Image]:
+        """Yield an example for each kind with intact objects that the plugins are known not to read."""
+        for name, kind in self._kinds.by_name.items():
+            failed = self._failed_loads.get(name)
+            if failed is not None and failed == self.image(failed.oid) and not self.is_damaged(failed.oid):
+                yield failed
+            elif schemas := self._images.schemas(name).difference(kind.readable_schemas()):
+                yield from islice(self._images.images(name, min(schemas)), 1)
+
     def put(self, image: Image) -> None:
         """Set an object's image and drop its live object."""
         self._live.pop(image.oid, None)
@@ -327,9 +336,14 @@ class Store(LiveObjects):
         """The partitions that have objects of a kind, in order."""
         return self._images.partitions([kind])
 
-    def count(self, kind: str) -> int:
-        """The number of objects that are stored as this kind."""
-        return sum(self._images.counts(kind).values())
+    def ids_in_schema(self, kind: str, schema: int) -> Iterator[int]:
+        """See `ImageTables.ids_in_schema`."""
+        return self._images.ids_in_schema(kind, schema)
+
+    def count(self, kind: str, schema: int | None = None) -> int:
+        """The number of objects that are stored as this kind, in all schemas or in one."""
+        counts = self._images.counts(kind)
+        return sum(counts.values()) if schema is None else counts.get(schema, 0)
 
     def schemas(self) -> dict[str, set[int]]:
         """The schemas in which objects of each plugin kind are stored."""

@@ -121,8 +121,11 @@ class PluginCommands:
             request = parse_request(message.command, message.arguments, ignore_unknown=is_listing)
             if isinstance(request, ListGroupPlugins):
                 backup = self._backup()
+                active = self._active()
                 plugins = self._versions.describe(
-                    None if backup is None else backup.store, is_changing=self._running is not None
+                    None if backup is None else backup.store,
+                    is_changing=self._running is not None,
+                    rewriting=active.primary.group.scheduler.rewrites.remaining() if active else 0,
                 )
                 self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
                 return

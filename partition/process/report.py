@@ -44,6 +44,7 @@ def report(
         storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
     applied = backup.applied if backup else 0
     damaged = backup.store.damaged()[:MAX_DAMAGED_OBJECTS] if backup else []
+    unreadable = list(primary.group.store.unreadable())[:MAX_DAMAGED_OBJECTS] if primary else []
     failing = primary.group.dispatcher.failing() if primary else []
     slow = primary.group.scheduler.slow() if primary else []
     held_timers = primary.group.timer_runs.held if primary else 0  # they have an alert of their own
@@ -63,7 +64,13 @@ def report(
         parked_calls=primary.group.executor.unresolved - held_timers if primary else 0,
         held_timers=held_timers,
         failing=[{**row} for row in failing],
-        damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
+        damaged=[
+            *({"oid": format_oid(image.oid), "kind": image.kind} for image in damaged),
+            *(
+                {"oid": format_oid(image.oid), "kind": image.kind, "schema": image.schema}
+                for image in unreadable
+            ),
+        ],
         waits=describe_waits(primary.group.core) if primary else [],
         backlogs=backlogs(primary.group) if primary else [],
         rejected=primary.group.rejections.broken_methods() if primary else [],

@@ -371,7 +371,11 @@ class Cluster:
         """
         former, running = self.deployed(), self.plugins
         plugins = deployed.table if isinstance(deployed, Deployment) else deployed
-        update = Update(self.groups, running, plugins, self._fixed, self._declarations, self.now)
+        self._await_rewrites(plugins)
+        is_rollback = isinstance(deployed, Deployment) and deployed.is_rollback
+        update = Update(
+            self.groups, running, plugins, self._fixed, self._declarations, self.now, is_rollback=is_rollback
+        )
         self._deploy(deployed)
         try:
             verdict = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
@@ -390,6 +394,18 @@ class Cluster:
             group.use(plugins)
         self.settle()
         return verdict.invisible
+
+    def _await_rewrites(self, new: PluginTable) -> None:
+        """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""
+        running = self.plugins.kinds.by_name
+        shared = running.keys() & new.kinds.by_name.keys()
+        if any(
+            running[name].undone and new.kinds.by_name[name].schema > running[name].schema for name in shared
+        ):
+            for group in self.groups:
+                with group.event():
+                    group.scheduler.rewrites.finish()
+            self.settle()
 
     # --- between the groups ---
 

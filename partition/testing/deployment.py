@@ -34,6 +34,7 @@ class Deployment:
     def __init__(
         self, sources: Iterable[Source], replaced: Deployment | None = None, *, is_rollback: bool = False
     ) -> None:
+        self.is_rollback = is_rollback
         self._rolled_back: list[Plugin] = []
         if replaced is not None:
             self._rolled_back = (
@@ -72,8 +73,7 @@ class Deployment:
         self._newer = [
             each
             for each in self._newer
-            if not own.issuperset(map(str, each.type_migrations))
-            or any(step.down for step in each.migrations)
+            if not own.issuperset(map(str, each.type_migrations)) or each.migrations
         ]
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes

@@ -38,6 +38,8 @@ class Update:
         fixed: FixedOptions,
         remembered: bytes,
         now: float,
+        *,
+        is_rollback: bool = False,
     ) -> None:
         stored = [stored_data(group.store, running, remembered=fixed, now=now) for group in groups]
         counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
@@ -50,7 +52,10 @@ class Update:
         """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
         self._scan = Scan(
-            old.with_history(Declarations.unpack(remembered)) if remembered else old, new, counts
+            old.with_history(Declarations.unpack(remembered)) if remembered else old,
+            new,
+            counts,
+            is_rollback=is_rollback,
         )
         outline = outline_of(new, chain.from_iterable(data.entities for data in stored))
         self._impacts = [

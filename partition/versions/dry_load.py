@@ -67,6 +67,7 @@ class Load(Struct, frozen=True, tag=True):
     legacy: Sequence[str] = ()
     budget: MemoryBudget | None = None
     can_revert: bool = False
+    is_rollback: bool = False
 
 
 class Test(Struct, frozen=True, tag=True):
@@ -142,20 +143,25 @@ class Checker:
     def _load(self, request: Load) -> Loaded | None:
         with plugin_warnings() as warnings:
             table, newer = _import(request)
-        if request.can_revert and lacks_migrations(request.old, table):
+        if request.can_revert and (
+            lacks_migrations(request.old, table) or _lowered_kinds(request.old, table)
+        ):
             return None
         if request.needs_login:
             table.require_login()
         stored = request.stored
         stored.refuse_changed_options(table)
-        self._scan = Scan(request.old, table, stored.counts, request.changed)
+        self._scan = Scan(request.old, table, stored.counts, request.changed, is_rollback=request.is_rollback)
+        rewritten = _rewritten_kinds(request, table)
         return Loaded(
             outline=outline_of(table, stored.entities),
             scope=self._scan.scope,
             warnings=[*warnings, *speed_warnings(table, stored.speeds)],
             features=needed_features(table),
             needs_newer=[
-                Path(folder).name for folder, plugin in newer.items() if table.uses_migrations_of(plugin)
+                Path(folder).name
+                for folder, plugin in newer.items()
+                if table.uses_migrations_of(plugin, rewritten)
             ],
             differences={
                 name: [*each.differences] for name, each in table.conversions.items() if not each.is_legacy
@@ -188,6 +194,26 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
         return table, {folder: load(folder) for folder in request.newer + request.lenders}
     finally:
         system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
+
+
+def _lowered_kinds(old: Declarations, table: PluginTable) -> set[str]:
+    kinds = table.kinds.by_name
+    return {
+        name
+        for name, was in old.kinds.items()
+        if was.is_running and name in kinds and kinds[name].schema < was.schema
+    }
+
+
+def _rewritten_kinds(request: Load, table: PluginTable) -> set[str]:
+    """Return the kinds of which the group neither has nor can get values in a higher schema."""
+    rewritten = set()
+    for name, kind in table.kinds.by_name.items():
+        if table.travels(kind) or kind.transients:  # the schemas of snapshots are not counted
+            continue
+        if all(schema <= kind.schema for schema in request.stored.counts.get(name, ())):
+            rewritten.add(name)
+    return rewritten - _lowered_kinds(request.old, table)
 
 
 def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
@@ -239,6 +265,9 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
             kind.plugin: f"a migration of the kind {kind.name} has `converted`"
             for kind in kinds
             if any(isinstance(step, DeclaredMigration) and step.converts for step in kind.up.values())
+        },
+        FeatureLevel.RESTORES: {
+            name: f"plugin {name} declares an edition" for name, rules in table.rules.items() if rules
         },
     }
     return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}

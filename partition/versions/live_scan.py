@@ -83,7 +83,9 @@ class LiveScan:
         if not plan.tests_values:
             return
         if self._scan is None:
-            self._scan = await asyncio.to_thread(Scan, plan.old, table, self.values.store.counts(), plan.name)
+            self._scan = await asyncio.to_thread(
+                Scan, plan.old, table, self.values.store.counts(), plan.name, is_rollback=plan.is_rollback
+            )
         give_up_at = time.monotonic() + WRITE_BACK_WAIT_S * is_last
         while not self._test_slice(self._scan) or (
             time.monotonic() < give_up_at and self.values.awaits_write_back

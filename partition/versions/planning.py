@@ -76,6 +76,7 @@ class PlannedChange(Struct, frozen=True):
     tests_values: bool = False
     verdict: Verdict = Verdict()
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
+    is_rollback: bool = False
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
@@ -95,6 +96,7 @@ class PlannedChange(Struct, frozen=True):
             client_breaks=verdict.client_breaks,
             canary_impacts=[ImpactRow(**asdict(impact)) for impact in verdict.canary_impacts],
             needs_announcement=verdict.has_new_migrations,
+            raises_schema=verdict.raises_schema,
         )
 
     def checked(
@@ -125,8 +127,8 @@ class PlannedChange(Struct, frozen=True):
 
 def _still_imported(plugin_set: PluginSet) -> list[str]:
     return [
-        f"plugin {plugin.name}: workers still import version {version.version} for its migrations back; "
-        "to end that, reload a version that has those migrations or the newer schemas"
+        f"plugin {plugin.name}: workers still import version {version.version} for its migrations back, "
+        "until a later reload finds that no value can need them"
         for plugin in plugin_set.plugins
         for version in filter(None, (plugin.newer, *plugin.lenders))
     ]

@@ -45,9 +45,8 @@ class Version(Struct, frozen=True):
 class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
-    `newer` is the version that ran before a rollback, for as long as values may need its migrations.
-    `lenders` are further versions whose values need their migrations: those rolled back earlier,
-    and announced ones, which other groups run.
+    `newer` is the version that was last rolled back, or announced by other groups, for as long as values may
+    need its migrations. `lenders` are earlier such versions.
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -155,23 +154,19 @@ class PluginSet(Struct, frozen=True):
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
         return self._replaced(replace(plugin, chosen=plugin.previous, previous=plugin.chosen)).reverting(name)
 
-    def reverting(self, name: str) -> PluginSet:
-        """Return the same revision, in which the previous version lends its migrations back."""
-        plugin = self._attached(name)
-        if plugin.previous is None:
-            return self
-        changed = self._replaced(replace(plugin, newer=plugin.previous)).with_lender(name, plugin.newer)
-        return replace(changed, revision=self.revision)
+    def reverting(self, name: str, version: Version | None = None) -> PluginSet:
+        """Return the same revision, in which this version, or else the previous one, lends its migrations.
 
-    def with_lender(self, name: str, version: Version | None = None) -> PluginSet:
-        """Return the same revision, in which this version, or else the previous one, is a lender."""
+        It takes precedence over the earlier lenders, because it may use their schema numbers again.
+        """
         plugin = self._attached(name)
-        imported = {each.digest for each in (plugin.chosen, plugin.newer, *plugin.lenders) if each}
-        if (lender := version or plugin.previous) is None or lender.digest in imported:
+        newer = version or plugin.previous
+        if newer is None or newer.digest == plugin.chosen.digest:
             return self
-        return replace(
-            self._replaced(replace(plugin, lenders=(*plugin.lenders, lender))), revision=self.revision
-        )
+        earlier = filter(None, (*plugin.lenders, plugin.newer))
+        lenders = tuple(each for each in earlier if each.digest not in (newer.digest, plugin.chosen.digest))
+        changed = self._replaced(replace(plugin, newer=newer, lenders=lenders))
+        return replace(changed, revision=self.revision)
 
     def without_newer(self, name: str) -> PluginSet:
         """Return the set without the down migrations of the version that a plugin was rolled back from."""

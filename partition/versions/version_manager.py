@@ -303,9 +303,10 @@ class VersionManager:
             with self._lock:
                 copies = self._loader.staged(plan.plugin_set, plan.code)
                 request = self._load_request(plan, copies, group.stored, spare)
+            request = replace(request, can_revert=can_revert, is_rollback=plan.is_rollback)
             with dry_run.separate_process() as exchange:
                 run = dry_run.DryRun(exchange, copies)
-                if (loaded := run.load(replace(request, can_revert=can_revert))) is None:
+                if (loaded := run.load(request)) is None:
                     plan, can_revert = replace(plan, plugin_set=plan.plugin_set.reverting(plan.name)), False
                     continue
                 needed, feature = loaded.features.get(plan.name, (0, ""))
@@ -363,7 +364,7 @@ class VersionManager:
             sensitive = self.current.table.kinds.sensitive_fields()
             after = replace(after, once_sensitive=before.once_sensitive | sensitive)
             self._planned_digests = frozenset(after.digests)
-        return PlannedChange(before, after, code, name)
+        return PlannedChange(before, after, code, name, is_rollback=change.action == "rollback")
 
     def _apply(
         self, change: PluginChange, before: PluginSet, code: dict[str, bytes]
@@ -374,7 +375,7 @@ class VersionManager:
         if change.action == "rollback":
             return change.name, before.rolled_back(change.name)
         if not change.code:
-            return change.name, before.with_lender(change.name)
+            return change.name, before.reverting(change.name)
         copy = self._loader.stage(change.code, change.folder)
         manifest = copy.manifest
         code[copy.digest] = change.code
@@ -383,7 +384,7 @@ class VersionManager:
             timeout_ms = change.timeout_ms or DEFAULT_HANDLER_TIMEOUT_MS
             return manifest.name, before.attached(manifest.name, version, timeout_ms)
         if change.action == "announce":
-            return manifest.name, before.with_lender(manifest.name, version)
+            return manifest.name, before.reverting(manifest.name, version)
         if manifest.name != change.name:
             raise PluginLoadError(f"{change.folder} contains plugin {manifest.name}, not {change.name}")
         return change.name, before.reloaded(change.name, version, change.timeout_ms)
@@ -422,13 +423,14 @@ class VersionManager:
 
     # --- for operators ---
 
-    def describe(self, store: Store | None, *, is_changing: bool = False) -> GroupPlugins:
+    def describe(self, store: Store | None, *, is_changing: bool = False, rewriting: int = 0) -> GroupPlugins:
         """Describe the current plugin set. `store` is None while the group's state is loading."""
         return GroupPlugins(
             revision=self.current.plugin_set.revision,
             plugins=convert(self.describe_plugins(), list[PluginRow]),
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
             is_changing=is_changing,
+            rewriting=rewriting,
             warnings=[self._with_source_folders(text) for text in self.current.table.warnings],
             legacy_notes=self.current.legacy_notes(),
         )

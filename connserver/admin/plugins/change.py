@@ -37,6 +37,7 @@ from connserver.admin.plugins.retries import (
     wait_until_served,
     with_retries,
 )
+from connserver.admin.plugins.rewrites import count_rewrites, wait_for_rewrites
 from connserver.admin.plugins.workers import describe_loss, loss_advice, ready_workers, worker_of
 from connserver.admin.polling import attempts, until
 from connserver.admin.status import route_of
@@ -187,15 +188,14 @@ def roll_out(
         _wait_for_primaries(admin, groups, show)
     skipped = _groups_with_change(admin, change, groups)
     checked_nodes = set() if check_backups else {node.name for node in admin.call(GetStatus()).nodes}
-    plans: dict[int, PluginPlan] = {}
-    for group in (group for group in groups if group not in skipped):
-        show(f"checking the {change.action} in group {group}")
-        with nullcontext() if dry_run else _before_switching(change, groups):
-            plans[group] = _check(admin, change, group, checked_nodes, show)
+    with nullcontext() if dry_run else _before_switching(change, groups):
+        plans = _check_all(
+            admin, change, [group for group in groups if group not in skipped], checked_nodes, show
+        )
     _check_receipts_elsewhere(admin, change, groups, checked_nodes, show)
     show("")
     _refuse_diverging_rollback(change, plans)
-    canary_impacts = _canary_impacts(admin, change, plans)
+    canary_impacts = [*_canary_impacts(admin, change, plans), *_third_versions(admin, change, plans)]
     impacts = [*_impacts(plans.values()), *canary_impacts]
     risks = _risks(list(plans.values()), impacts)
     switched: list[PluginChanged] = []
@@ -203,6 +203,8 @@ def roll_out(
     if not dry_run:
         # A detach keeps all stored data, and removes the plugin's fields and methods on purpose.
         removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
+        if change.package is not None:
+            risks = dataclasses.replace(risks, doubts=_doubts(plans.values(), impacts))
         approve(removals if change.action == "detach" else risks)
         accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
         change = dataclasses.replace(change, accepted=accepted)
@@ -292,6 +294,11 @@ def _risks(plans: Sequence[PluginPlan], impacts: Sequence[Impact]) -> Risks:
     )
 
 
+def _doubts(plans: Iterable[PluginPlan], impacts: Iterable[Impact]) -> list[str]:
+    invisible = [f"With this version, {field}." for field in _invisible_fields(plans)]
+    return invisible + [str(impact) for impact in impacts if impact.asks]
+
+
 def _impacts(plans: Iterable[PluginPlan]) -> list[Impact]:
     impacts: list[Impact] = []
     for plan in plans:
@@ -330,6 +337,22 @@ def _groups_with_change(admin: Admin, change: Change, groups: Sequence[int]) -> 
         changed = {plugin.group for plugin in plugins if plugin.digest == change.package.digest}
     # If no group needs the change, skip none, so that a worker rejects it with the reason.
     return [] if changed == set(groups) else sorted(changed)
+
+
+def _check_all(
+    admin: Admin, change: Change, groups: Sequence[int], checked_nodes: set[str], show: Callable[[str], None]
+) -> dict[int, PluginPlan]:
+    """Check a change in these groups. If it raises a schema, an earlier rollback has to finish first."""
+    is_rewriting = change.action == "reload" and count_rewrites(admin) > 0
+    plans = {}
+    for group in groups:
+        show(f"checking the {change.action} in group {group}")
+        plans[group] = _check(admin, change, group, checked_nodes, show)
+        if is_rewriting and plans[group].raises_schema:
+            wait_for_rewrites(admin, show)
+            is_rewriting = False
+            plans[group] = _check(admin, change, group, checked_nodes, show)
+    return plans
 
 
 def _check(
@@ -411,6 +434,22 @@ def _canary_impacts(admin: Admin, change: Change, plans: dict[int, PluginPlan]) 
     digests = _other_versions(admin, change, plans) if impacts else {}
     kept = {digest for group, digest in digests.items() if group not in plans}
     return list(impacts.values()) if any(digests.get(group) in kept for group in plans) else []
+
+
+def _third_versions(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> list[Impact]:
+    """Stop a second canary, which may give the same schema number or name another meaning than the first."""
+    if change.action != "reload" or not any(plan.needs_announcement for plan in plans.values()):
+        return []
+    digests = _other_versions(admin, change, plans)
+    compared = {digest for group, digest in digests.items() if group in plans}
+    others = [str(group) for group, digest in digests.items() if digest not in compared]
+    if not others:
+        return []
+    text = (
+        f"Group {', '.join(others)} runs a third version, which may misread what this one migrates. "
+        "To prevent that, first finish or roll back that canary."
+    )
+    return [Impact(text, "group", len(others), harms=True)]
 
 
 def _announce(

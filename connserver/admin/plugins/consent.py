@@ -47,12 +47,16 @@ class Harm(AdminRecord):
 
 @dataclass(frozen=True, slots=True)
 class Risks:
-    """What an operator must know before the first group switches."""
+    """What an operator must know before the first group switches.
+
+    `doubts` are invisible values and the like, which only somebody at a terminal is asked about.
+    """
 
     deletes: Sequence[str] = ()
     resets: Sequence[ResetField] = ()
     harms: Sequence[Harm] = ()
     client_breaks: Sequence[str] = ()
+    doubts: Sequence[str] = ()
 
     def missing_flags(self, *, yes: bool = False, allow_harm: bool = False) -> list[str]:
         """Return the flags that the change needs besides these."""

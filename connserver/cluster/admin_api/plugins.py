@@ -92,6 +92,8 @@ class GroupPlugins(AdminRecord):
     """The load-time warnings of the running plugins."""
     legacy_notes: list[str] | None = fallback(None)
     """What a reload changes for the versions that a release before 0.6.0 stored; None if unknown."""
+    rewriting: int = fallback(0)
+    """How many objects the primary has yet to rewrite after a rollback."""
 
 
 class ListGroupPlugins(Request[GroupPlugins]):
@@ -113,6 +115,7 @@ class InvisibleFieldRow(AdminRecord):
     schema: int
     successor: str
     text: str
+    new_fields: tuple[str, ...] = fallback(())
 
 
 class ResetFieldRow(AdminRecord):
@@ -135,6 +138,7 @@ class ImpactRow(AdminRecord):
     harms: bool = fallback(False)
     example: str = fallback("")
     affected: tuple[str, ...] = fallback(())
+    asks: bool = fallback(False)
 
 
 class PluginPlan(AdminRecord):
@@ -162,6 +166,8 @@ class PluginPlan(AdminRecord):
     """What happens to calls between groups for as long as some of them keep the running version."""
     needs_announcement: bool = fallback(False)
     """Whether the running version needs the new one's migrations to read what that sends."""
+    raises_schema: bool = fallback(False)
+    """Whether a kind gets a higher schema, whose number a rolled-back version may have used."""
 
 
 class CheckPluginChange(Request[PluginPlan]):

@@ -157,7 +157,7 @@ class WorkerRecord(Row):
     * `quarantined`: methods that are disabled because they crashed workers.
     * `parked_calls`, `held_timers`: how many calls and timers wait for an operator or a plugin.
     * `failing`: methods that failed recently.
-    * `damaged`: objects whose stored form cannot be read.
+    * `damaged`: objects whose stored form cannot be read. With a `schema`, only the plugins cannot read it.
     * `full_mb`, `filling_mb`: the memory limit if it is reached or nearly reached, respectively; otherwise 0.
     * `slow`: methods that run less often than declared because the worker is overloaded.
     * `groups`: the groups that the worker knows, as in `StreamOpened`.

@@ -9,6 +9,7 @@ from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.services import RoomServices
 from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.features.scheduling.periodic_tasks import PeriodicTasks
+from partition.features.scheduling.rewrites import Rewrites
 from partition.features.scheduling.saturation import Saturation
 from partition.features.scheduling.sweeps import Sweeps
 from partition.features.search.searches import Searches
@@ -45,6 +46,7 @@ class Scheduler:
             core.rooms, rooms.members.is_over, inputs, sync.tick_updates, outcomes, router, turn
         )
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
+        self.rewrites = Rewrites(core)
         expiry = Expiry(rooms.members, sessions.terminator, router, turn)
         self.ticks = core.ticks
         self.ticks.schedule(
@@ -69,6 +71,7 @@ class Scheduler:
                 sessions.token_roles,
                 waiting_logins,
                 core.scans,
+                self.rewrites,
                 expiry,
                 http_answers,
                 self.delayed_writes,
@@ -82,6 +85,7 @@ class Scheduler:
                 http_answers,
                 core.states,
                 core.scans,
+                self.rewrites,
                 core.stops,
             ),
         )

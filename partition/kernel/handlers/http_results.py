@@ -19,6 +19,7 @@ from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.methods import Method
 from partition.messages.callers import Caller
 from partition.messages.operations import Refusal, Return
+from partition.messages.pending_requests import PendingRequest
 
 
 def http_result(value: Any) -> Message:
@@ -71,11 +72,12 @@ def is_error_response(result: Value) -> bool:
     return isinstance(status, int) and status >= HTTPStatus.BAD_REQUEST
 
 
-def as_sent(continuation: int, outcome: Outcome, caller: Caller, *, unchanged: bool) -> Return:
+def as_sent(request: PendingRequest, outcome: Outcome, caller: Caller, *, unchanged: bool) -> Return:
     """Return the message with an outcome's result."""
     value = outcome.result
     return Return(
-        continuation=continuation,
+        continuation=request.continuation,
+        awaited_by=request.awaited_by,
         value=value,
         error=Refusal.of(outcome.error),
         is_body=caller.http and is_body(value),

@@ -17,7 +17,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.objects import copied
 from connserver.protocol.packing import reusable_packer
-from partition.objects.schema.kinds import MISFIT_ERRORS, Kind, RawFields
+from partition.objects.schema.kinds import MISFIT_ERRORS, Kind, Migration, RawFields
 from partition.objects.schema.migration_fields import MigrationFields
 from partition.objects.stored_form import DamagedObject, read_fields
 
@@ -139,6 +139,14 @@ def current_name(kind: Kind, image: Image, name: str, schema: int) -> str:
     return name
 
 
+def _steps_between(kind: Kind, stored: int, target: int) -> list[tuple[int, Migration]]:
+    """A rolled-back version may have saved an object's transient fields without ever writing its image."""
+    higher = range(kind.schema + 1, target + 1)
+    if stored <= kind.schema and higher and all(to in kind.undone for to in higher):
+        return kind.migrations(stored) + [(to, kind.undone[to]) for to in higher]
+    return kind.migrations(stored, target)
+
+
 def migrate_transients(kind: Kind, image: Image, transients: TransientValues) -> dict[str, Any]:
     """Return the migrated transient values, and any other fields that the migrations derive from them.
 
@@ -151,7 +159,7 @@ def migrate_transients(kind: Kind, image: Image, transients: TransientValues) ->
         image = image_in_schema(transients.kind, image)
     try:
         steps = kind.migrations(schema)
-        earlier_steps = kind.migrations(image.schema, schema) if image.kind == kind.name else []
+        earlier_steps = _steps_between(kind, image.schema, schema) if image.kind == kind.name else []
     except PluginLoadError:
         return values  # a rollback needs no migration while no object is stored in the newer schema
     if not steps or image.kind != kind.name:

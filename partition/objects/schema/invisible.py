@@ -17,6 +17,8 @@ from typing import Any, TypeAlias
 import msgpack
 from msgspec import Struct, field
 
+from partition.objects.schema.remainders import REMAINDERS
+
 Steps: TypeAlias = tuple[str | tuple[int, int], ...]
 """The location of a value in a field: keys in maps, and (index, length) in lists."""
 
@@ -88,7 +90,7 @@ class Invisible(Struct, eq=False):
 
     def paths(self) -> Iterator[str]:
         """Yield the path of each invisible field and member, such as "ships" or "merchants.*.wins"."""
-        yield from self.fields
+        yield from (name for name in self.fields if name != REMAINDERS)
         for name, parts in self.parts.items():
             yield from (f"{name}.{part.path}{member}" for part in parts for member in part.members)
 

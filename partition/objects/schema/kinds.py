@@ -27,12 +27,13 @@ from connserver.protocol.annotations import Primitive, Type
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
-from connserver.protocol.plain_values import to_plain
 from partition.objects.schema.codecs import Codec
 from partition.objects.schema.field_constraints import Violations
 from partition.objects.schema.fields import Check, FieldType
+from partition.objects.schema.identity import Identity
 from partition.objects.schema.invisible import Invisible, Part, Parts, Reading, stored_value
-from partition.objects.schema.migration_fields import MigrationFields
+from partition.objects.schema.migrator import NAME as NAME
+from partition.objects.schema.migrator import Migrator
 from partition.objects.schema.translators import DROPPED, Translate
 from partition.objects.stored_form import read_fields
 from partition.objects.tracking.watched_maps import normalized
@@ -53,10 +54,6 @@ TRANSIENT, TRANSIENT_PART = "cs.transient", "cs.transient.part"
 
 TIME = "cs.time"
 """The kind of the object that records when a group last ran."""
-
-NAME = "cs.name"
-"""The key of an object's name in its stored form; no field can have this name."""
-
 
 REQUIRED: Any = NO_DEFAULT
 """Marks a field without a default."""
@@ -173,6 +170,10 @@ class Kind(Struct, eq=False):
     unique: tuple[str, ...] = ()
     up: Mapping[int, Migration] = msgspec.field(default_factory=dict)
     down: Mapping[int, Migration] = msgspec.field(default_factory=dict)
+    undone: Mapping[int, Migration] = msgspec.field(default_factory=dict)
+    """The migrations up to the higher schemas of versions that were rolled back, or that other groups run."""
+    identities: Mapping[int, Identity] = msgspec.field(default_factory=dict)
+    """Those of `up` and `undone`."""
     undo: UndoPolicy = "reverse"
     fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
@@ -362,11 +363,8 @@ class Kind(Struct, eq=False):
         if image.kind != self.name or image.schema == self.schema:
             fields = read_fields(image, self.stored)
             return self._translate_stored(fields, image) if self.translated else fields
-        fields = self.migrate(read_fields(image), image.oid, self.migrations(image.schema), {})
-        # The migrations saw the defaults of the transient fields. Those that they return are not stored data.
-        for name in self.transients:
-            if name in fields and fields[name] == self.fields[name].default:
-                del fields[name]
+        migrator = Migrator(self, image.oid, {}, is_for_storing=True)
+        fields = migrator.run(read_fields(image), self.migrations(image.schema))
         return self._translate_stored(fields, image)
 
     def _translate_stored(self, fields: RawFields, image: Image) -> RawFields:
@@ -468,6 +466,15 @@ class Kind(Struct, eq=False):
 
     # --- schemas ---
 
+    def readable_schemas(self) -> range:
+        """The schemas from which the kind has all migrations."""
+        lowest = highest = self.schema
+        while lowest in self.up:
+            lowest -= 1
+        while highest in self.down:
+            highest += 1
+        return range(lowest, highest + 1)
+
     def migrations(self, stored: int, target: int = 0) -> list[tuple[int, Migration]]:
         """Return the migrations from a stored schema to `target`, by default the kind's schema.
 
@@ -494,50 +501,7 @@ class Kind(Struct, eq=False):
 
         Raises PluginLoadError if a migration fails.
         """
-        named = fields.pop(NAME, "")
-        for to, step in steps:
-            where = f"plugin {self.plugin}: migrate({self.name!r}, to={to})"
-            if self.translated and step is self.up.get(to):  # it is written for this version's types
-                self.translate(fields)
-                self.translate(transients)
-            try:
-                fields = self._run_migration(step, fields, transients)
-            except Exception as error:
-                raise PluginLoadError(
-                    f"{where} failed on {format_oid(oid)}: {type(error).__name__}: {error}"
-                ) from error
-            if not isinstance(fields, dict):
-                raise PluginLoadError(f"{where} returned a {type(fields).__name__}, not the map of fields")
-            fields = {
-                name: to_plain(value) if name in self.codecs else value for name, value in fields.items()
-            }
-            transients.update({name: fields.pop(name) for name in fields.keys() & transients.keys()})
-        return {**fields, NAME: named} if named else fields
-
-    def _run_migration(self, step: Migration, fields: RawFields, transients: RawFields) -> RawFields:
-        """Run one migration. If it fails for lack of a stored field, run it again with the field's default.
-
-        An image lacks a field that was transient until now. The default is not there from the start, because
-        a migration may test whether a field exists.
-        """
-        defaults = {name: self.fields[name].make_default for name in self.transients}
-        absent = [name for name in self.stored if name not in fields and name not in transients]
-        if not absent:
-            return step(MigrationFields(fields, transients, defaults))
-        original_transients = copied(transients)
-        try:
-            return step(MigrationFields(copied(fields), transients, defaults))
-        except KeyError as error:
-            missing = {
-                name: value
-                for name, value in self.defaults().items()
-                if name in absent and error.args == (name,)
-            }
-            if not missing:
-                raise
-        transients.clear()
-        transients.update(original_transients)
-        return self._run_migration(step, fields | missing, transients)
+        return Migrator(self, oid, transients).run(fields, steps)
 
 
 class Kinds(Struct, eq=False):

@@ -354,6 +354,10 @@ class ImageTables:
     def _columns_of(self, kinds: Iterable[str]) -> list[Column]:
         return [column for kind in kinds for column in self._columns.get(kind, {}).values()]
 
+    def schemas(self, kind: str) -> set[int]:
+        """Return the schemas in which a kind has objects."""
+        return {schema for schema, _ in self._columns.get(kind, ())}
+
     def counts(self, kind: str) -> dict[int, int]:
         """Return the number of objects of a kind in each schema."""
         counts: Counter[int] = Counter()
@@ -414,6 +418,15 @@ class ImageTables:
         """Yield the images of a kind or of one schema, in any order. They must not change meanwhile."""
         columns = [column for column in self._columns_of([kind]) if schema in (None, column.schema)]
         return chain.from_iterable(map(Column.images, columns))
+
+    def ids_in_schema(self, kind: str, schema: int) -> Iterator[int]:
+        """Yield the ids of a kind's objects in a schema, in any order. They may change meanwhile."""
+        for column in self._columns_of([kind]):
+            if column.schema != schema:
+                continue
+            for partition in list(column.tables):
+                if partition in column.tables:
+                    yield from list(rows_of(column.tables[partition]))
 
     def page(self, kinds: list[str], after: int, count: int) -> list[Image]:
         """Return the first `count` images of these kinds with ids above `after`."""

@@ -95,12 +95,17 @@ class ShapeComparer:
 
     def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         yield (retyped := _retyped(old, new, place))
-        if self._is_kind and list in new.classes:  # a field may take a map's keys or a string for its items
-            yield replace(
-                retyped,
-                effect=Effect.MISREADS,
-                affects=lambda value: type(value) in {dict, str, bytes} - new.classes,
-            )
+        if not self._is_kind:
+            return
+        # A field's reader is lenient: it takes a string or a map for a list, and any integer for a reference.
+        coerced: set[type] = set()
+        if list in new.classes:
+            coerced |= {dict, str, bytes}
+        if old.form != "any" and any(option.form in ("reference", "id") for option in new.options):
+            coerced |= {int, bool}
+        coerced -= new.classes
+        if coerced:
+            yield replace(retyped, effect=Effect.MISREADS, affects=lambda value: type(value) in coerced)
 
     def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         retyped = _retyped(old, new, place)
@@ -127,6 +132,7 @@ class ShapeComparer:
         place = replace(place, owner=new.name, schema=0 if place.new else place.schema)
         filled = {new.slots[name].name: slot for name, slot in old.declared.items() if name in new.slots}
         added = {name: slot for name, slot in new.declared.items() if name not in filled}
+        removed = old.declared.keys() - new.slots.keys()
         one_way = {slot.name for name, slot in old.slots.items() if slot.is_one_way and name in added}
         for stored, slot in old.slots.items():
             here = replace(place, member=stored)
@@ -139,7 +145,7 @@ class ShapeComparer:
                 )
             elif stored not in new.slots:
                 candidates = {name: each for name, each in added.items() if old.slots.get(name, each).name}
-                yield from self._removed(slot, candidates, here)
+                yield from self._removed(slot, candidates, here, is_alone=len(removed) == 1)
             elif slot.name in new.slots and new.slots[slot.name].name != new.slots[stored].name:
                 yield _forgotten(slot, here)
             else:
@@ -219,33 +225,40 @@ class ShapeComparer:
                     removed=None,
                 )
 
-    def _removed(self, slot: Slot, added: Mapping[str, Slot], place: Place) -> Iterator[Difference]:
+    def _removed(
+        self, slot: Slot, added: Mapping[str, Slot], place: Place, *, is_alone: bool
+    ) -> Iterator[Difference]:
         name = place.member
         if slot.name != name:
             yield _forgotten(slot, place)
             return
-        similar = [each for each in added if added[each].shape.classes & slot.shape.classes - {type(None)}]
-        # An object keeps an undeclared value. An argument is gone for good, so any new one is suspected.
-        successors = similar if similar or self._is_kind else list(added)
-        successors.sort(key=lambda each: added[each].shape != slot.shape)
+        receivers = [each for each in added if added[each].shape.classes & slot.shape.classes - {type(None)}]
+        if not self._is_kind:  # an object keeps an undeclared value, but an argument is gone for good
+            receivers = receivers or list(added)
+        change = f"{place} is removed"
         remedy = place.migration(f'dropped=["{name}"]')
-        if not successors:
-            yield Difference(Effect.HIDES, place, f"{place} is removed", remedy, _holds(name, ""), slot.shape)
-            return
-        default = slot.default if all(added[each].default == slot.default for each in successors) else ""
+        new_name = next(iter(added)) if is_alone and len(added) == 1 else ""
+        if added:
+            change += f" while {', '.join(added)} {'is' if len(added) == 1 else 'are'} new"
+            remedy = place.migration(f'renamed={{"{name}": "{new_name or "NEW NAME"}"}}')
+            remedy += f', or dropped=["{name}"] if they are unrelated'
+        keeps_default = all(added[each].default == slot.default for each in receivers or added)
         yield Difference(
-            Effect.LOSES,
+            Effect.LOSES if receivers else Effect.HIDES,
             place,
-            f"{place} is removed while {successors[0]} is new",
-            place.migration(f'renamed={{"{name}": "{successors[0]}"}}')
-            + f', or dropped=["{name}"] if they are unrelated',
-            _holds(name, default),
+            change,
+            remedy,
+            _holds(name, slot.default if keeps_default else ""),
             slot.shape,
-            tuple(successors),
+            added=tuple(added),
+            receivers=tuple(receivers),
+            new_name=new_name,
         )
-        for successor in successors if place.is_converted else ():  # a kind's migration may move it there
-            moved = replace(_into(place, name), new=(*place.new, successor), member=successor)
-            yield from self.compare(slot.shape, added[successor].shape, moved)
+        if not place.is_converted:
+            return
+        for receiver in receivers:  # a kind's migration may move the value to any of them
+            moved = replace(_into(place, name), new=(*place.new, receiver), member=receiver)
+            yield from self.compare(slot.shape, added[receiver].shape, moved)
 
 
 def _into(place: Place, step: str | int | Keys) -> Place:
@@ -293,11 +306,14 @@ def _are_distinct(old: Shape, new: Shape, *, is_first: bool = False) -> bool:
 def _retyped(old: Shape, new: Shape, place: Place) -> Difference:
     is_simple = {str(old), str(new)} <= {"str", "int", "float"} and place.new[-1:] == (place.member,)
     functions = f"{new}, {old}" if is_simple else "FUNCTION, FUNCTION_BACK"
+    remedy = place.migration(f'converted={{"{place.member}": ({functions})}}')
+    if dotted(place.new).endswith(EACH):
+        remedy += f"; the functions get all of {place.member}, not one item"
     return Difference(
         Effect.REJECTS,
         place,
         f"{place} changes from {old} to {new}",
-        place.migration(f'converted={{"{place.member}": ({functions})}}'),
+        remedy,
         lambda value: not new.resembles(value),
     )
 

@@ -9,6 +9,7 @@ from enum import Enum
 from types import UnionType
 from typing import Any, Final
 
+import msgpack
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from connserver.limits import OBJECT_BYTES
 from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.results import Reply, Result
+from connserver.plugin.type_migrations import TypeMigration
 from connserver.protocol.annotations import (
     NO_DEFAULT,
     Boundable,
@@ -40,6 +42,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.methods import DurableFunction, Method
 from partition.objects.schema.former_forms import FormerForms, Step, enum_of, stored_values
+from partition.objects.schema.identity import Identity, fingerprint_of
 from partition.objects.schema.kinds import REQUIRED, Field, Kind
 from partition.objects.schema.translators import Translators
 from partition.versions.compatibility.shapes import ANY, Shape, Slot
@@ -54,6 +57,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     """A kind's fields, a handler's arguments, or what clients receive, as the slots of a record.
 
     * `schema`, `transients`, `sensitive`: those of a kind. `steps` describes its declared migrations.
+    * `identities`, `readable_schemas` and the packed `defaults`: see `Kind`. They are empty if unknown.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -70,13 +74,17 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     is_running: bool = True
     steps: dict[int, str] = {}
     sensitive: tuple[str, ...] = ()
+    identities: dict[int, Identity] = {}
+    readable_schemas: tuple[int, ...] = ()
+    defaults: bytes = b""
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
     """Kinds and handlers by their stored names, and what clients send and receive.
 
     `migrations` describes the type migrations that the plugins declare. The `reverted` plugins have
-    undone some.
+    undone some. `conversions` has the member and the fingerprint of each of their functions, and
+    `undone_conversions` those of other versions that are applied backwards.
     """
 
     kinds: dict[str, Declared] = {}
@@ -87,6 +95,14 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
     migrations: tuple[str, ...] = ()
     plugins: tuple[str, ...] = ()
     reverted: tuple[str, ...] = ()
+    conversions: tuple[tuple[str, int], ...] = ()
+    undone_conversions: tuple[tuple[str, int], ...] = ()
+
+    def redefined_since(self, old: Declarations) -> list[str]:
+        """Return the members that a rolled-back version has converted with another function."""
+        undone = {member for member, _ in old.undone_conversions}
+        added = set(self.conversions) - {*old.conversions, *old.undone_conversions}
+        return sorted(undone.intersection(member for member, _ in added))
 
     def packed(self) -> bytes:
         """Return what a group remembers for later changes, or nothing if that is too large."""
@@ -133,6 +149,7 @@ def declarations_of(table: PluginTable) -> Declarations:
     }
     for name, each in methods.items():
         received[f"the reply of {name}"] = _Describer(table, each.plugin, "received").reply(each.signature)
+    all_forms = table.former_forms.values()
     return Declarations(
         kinds={kind.name: _Describer(table, kind.plugin, "field").kind(kind) for kind in kinds},
         handlers={
@@ -147,7 +164,20 @@ def declarations_of(table: PluginTable) -> Declarations:
         reverted=tuple(
             name for name, forms in table.former_forms.items() if forms.used or forms.restores_names
         ),
+        conversions=_conversions(each for forms in all_forms for own in forms.own.values() for each in own),
+        undone_conversions=_conversions(each for forms in all_forms for each in forms.used),
     )
+
+
+def _conversions(migrations: Iterable[TypeMigration]) -> tuple[tuple[str, int], ...]:
+    """A rename without a function counts too, because its correction may add one."""
+    conversions = set()
+    for migration in migrations:
+        old_names = {new: old for old, new in migration.renamed.items()}
+        for member in old_names.keys() | migration.converted.keys():
+            convert, _ = migration.converted.get(member, (None, None))
+            conversions.add((f"{migration.name}.{member}", fingerprint_of((old_names.get(member), convert))))
+    return tuple(sorted(conversions))
 
 
 class _Describer:
@@ -172,7 +202,15 @@ class _Describer:
             name for name, each in kind.fields.items() if each.sensitive or (kind.name, name) in hidden
         )
         return Declared(
-            self._plugin, shape, kind.schema, kind.transients, steps=described, sensitive=sensitive
+            self._plugin,
+            shape,
+            kind.schema,
+            kind.transients,
+            steps=described,
+            sensitive=sensitive,
+            identities=dict(kind.identities),
+            readable_schemas=tuple(kind.readable_schemas()),
+            defaults=msgpack.packb(kind.defaults()),
         )
 
     def visible_fields(self, kind: Kind) -> Declared:

@@ -25,7 +25,7 @@ class Effect(Enum):
     HIDES = auto()
     """It ignores a member that it does not declare."""
     LOSES = auto()
-    """It ignores a member that it evidently expects under another name."""
+    """Like HIDES, but that stops an update even without an edition."""
     MIGRATES = auto()
     """It runs a migration, which may fail."""
     DROPS = auto()
@@ -62,6 +62,9 @@ class Place(Struct, frozen=True):
 
     def migration(self, option: str) -> str:
         """Tell the game's author how to declare a migration of the owner."""
+        if self.schema and self.is_converted:  # a schema can have only one migration
+            line = f"plugin.migrate({self.owner}, to={self.schema})"
+            return f"extend {line} with {option}"
         if self.schema:
             line = f"plugin.migrate({self.owner}, to={self.schema}, {option})"
             return f"declare {self.owner} with schema={self.schema}, and add {line}"
@@ -71,7 +74,8 @@ class Place(Struct, frozen=True):
 class Difference(Struct, frozen=True):
     """`affects` selects the values at the `place`. Those are records if a member of the shape `removed` goes.
 
-    `successors` are the new members that may be the removed one.
+    `added` are the new members beside it, and the `receivers` among them can hold its plain values.
+    `new_name` is set if it is the only removed member, and there is only one new.
     """
 
     effect: Effect
@@ -80,7 +84,9 @@ class Difference(Struct, frozen=True):
     remedy: str = ""
     affects: Callable[[Any], bool] = lambda value: True
     removed: Shape | None = None
-    successors: tuple[str, ...] = ()
+    added: tuple[str, ...] = ()
+    receivers: tuple[str, ...] = ()
+    new_name: str = ""
 
     def is_in(self, before: Any, after: Any) -> bool:
         """Whether it affects an object or a call, given its values before and after the migrations.
@@ -91,7 +97,7 @@ class Difference(Struct, frozen=True):
         if self.effect in (Effect.LOSES, Effect.COLLIDES):
             return any(
                 self.affects(each)
-                and not (place.is_converted and any(name in each for name in self.successors))
+                and not (place.is_converted and any(name in each for name in self.receivers))
                 for each in values_at(after, place.new)
             )
         values = values_at(before, place.old)

@@ -29,9 +29,11 @@ class Findings:
         self._examples: dict[Impact, str] = {}
         self._affected: defaultdict[Impact, dict[str, None]] = defaultdict(dict)
 
-    def add(self, text: str, noun: str, oid: int, detail: str = "", *, harms: bool = True) -> None:
+    def add(
+        self, text: str, noun: str, oid: int, detail: str = "", *, harms: bool = True, asks: bool = False
+    ) -> None:
         """Count a value of the object `oid`. `detail` follows that object's name in the example."""
-        key = Impact(text, noun, 0, harms=harms)
+        key = Impact(text, noun, 0, harms=harms, asks=asks and not harms)
         self._counts[key] += 1
         if harms and oid and len(self._affected[key]) < MAX_AFFECTED:
             self._examples.setdefault(key, detail)
@@ -71,8 +73,17 @@ def _name(oid: str, stores: Sequence[Store]) -> str:
     return f"object {oid}"
 
 
-def unmigrated_sentence(what: str) -> str:
-    """Describe a value that the new version reads otherwise in its stored form than in its current one."""
+def unmigrated_sentence(what: str, redefined: Sequence[str]) -> str:
+    """Describe a value that the new version reads otherwise in its stored form than in its current one.
+
+    For `redefined`, see `Declarations.redefined_since`.
+    """
+    if redefined:
+        return (
+            f"A version that was rolled back has converted {what} otherwise in {{}}, and those values would "
+            f"return. To prevent that, give {', '.join(redefined)} another name than in that version, "
+            "and convert it in the call of plugin.migrate that renames it."
+        )
     return (
         f"The earlier migrations now give {what} another value in {{}}, which nothing has written since. To "
         "prevent that, keep those migrations and their types, use the current names in them, and rename "

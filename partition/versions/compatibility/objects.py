@@ -7,9 +7,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import msgpack
+from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
+from connserver.plugin.editions import Rule
 from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.migrations import DeclaredMigration
@@ -31,10 +33,22 @@ from partition.versions.compatibility.findings import (
 )
 from partition.versions.compatibility.resets import LiveValues, resets_of_image, resets_of_values
 from partition.versions.compatibility.shapes import dotted, values_at
+from partition.versions.compatibility.write_times import FormerDefaults, conflicts, differing_fields
 
 MAX_COUNTED_OBJECTS: Final = 1_000
 """A larger kind is not read just to count the objects in which a field becomes invisible."""
 MAX_DETAIL_CHARS: Final = 300
+
+
+class Standards(Struct, frozen=True):
+    """What a change of a kind is held to: the `rules` of its edition, of which a rollback has none.
+
+    For `redefined`, see `Declarations.redefined_since`.
+    """
+
+    rules: tuple[Rule, ...]
+    is_rollback: bool
+    redefined: list[str]
 
 
 class KindScan:
@@ -49,12 +63,21 @@ class KindScan:
         counts: Mapping[int, int],
         forms: FormerForms | None,
         findings: Findings,
+        standards: Standards,
     ) -> None:
         self._kind = kind
         self._old = old
         self._differences = differences
         self._forms = forms
         self._findings = findings
+        self._standards = standards
+        self._conflicts = [] if standards.is_rollback else list(conflicts(old, new))
+        self._former_defaults = FormerDefaults(kind, old)
+        self._readable_schemas = kind.readable_schemas()
+        self._guards_dormant = Rule.SAME_FOR_DORMANT in standards.rules
+        self._forbidden_removals: list[Difference] = []
+        if Rule.NO_HIDDEN_VALUES in standards.rules:
+            self._forbidden_removals = list(self._removals().values())
         self._objects = sum(counts.values())
         self._stored = old.shape.declared.keys() - set(old.transients)
         # The loss of a whole transient field is a reset, which has a consent of its own.
@@ -81,6 +104,8 @@ class KindScan:
             migrates
             or self.reads_transients
             or bool(effects - {Effect.HIDES})
+            or bool(self._conflicts or self._forbidden_removals)
+            or (self._guards_dormant and self._former_defaults.have_changed)
             or ((bool(effects) or not old.is_running) and self._objects <= MAX_COUNTED_OBJECTS)
         )
         self._has_edited_steps = any(
@@ -90,6 +115,8 @@ class KindScan:
 
     def _may_migrate_otherwise(self, schema: int) -> bool:
         """Whether objects still await an earlier migration, which may have changed."""
+        if schema not in self._readable_schemas:
+            return False
         steps = self._kind.migrations(schema)
         return any(
             self._has_edited_steps or not isinstance(step, DeclaredMigration) or step.converts
@@ -99,9 +126,13 @@ class KindScan:
     def test(self, image: Image, live: LiveValues | None, current: Image | None) -> None:
         """Test an object; see `Item`."""
         kind, noun = self._kind, f"{self._kind.name} object"
+        if image.kind == kind.name and image.schema not in self._readable_schemas:
+            return  # `Scan` and the switch refuse it, unless the running version cannot read it either
+        if self._report_conflict(image):
+            return
         before = after = None
         try:
-            if self._compared or self._drops or kind.schema != self._old.schema:
+            if self._compared or self._drops or self._forbidden_removals or kind.schema != self._old.schema:
                 before, after = self._before(image), kind.read(image)
                 self._dropped |= (before.keys() & self._stored) - after.keys() - set(kind.transients)
             loaded = self._load(image)
@@ -118,27 +149,57 @@ class KindScan:
                 migrate_transients(kind, live.image, TransientValues(values, live.schema))
             )
         changes = list(silent_changes(self._compared, before, after, self._forms))
+        for each in self._forbidden_removals:
+            if any(map(each.affects, values_at(after, each.place.new))):
+                changes.append(each)
         for text, place in {sentence(each, "which changes {}"): each.place for each in changes}.items():
             self._findings.add(text, noun, image.oid, f", in {dotted(place.old) or place.member}")
         for change in {
             each.change for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))
         }:
             self._findings.add(f"{change}, which deletes it from {{}}.", noun, image.oid, harms=False)
-        if current is not None and not changes:
+        if changes:
+            return
+        if current is not None:
             self._compare_forms(image, current, loaded)
+        self._compare_defaults(current or image, loaded)
+
+    def _report_conflict(self, image: Image) -> bool:
+        """Report a migration that is not the one which the object has had. Return whether that is a harm."""
+        for conflict in self._conflicts:
+            if image.schema >= conflict.schema:
+                harms = conflict.is_certain or self._guards_dormant
+                self._findings.add(
+                    conflict.text, f"{self._kind.name} object", image.oid, harms=harms, asks=True
+                )
+                if harms:
+                    return True
+        return False
 
     def _compare_forms(self, image: Image, current: Image, loaded: dict[str, Any]) -> None:
         """A dormant object must read as if the running version had written it."""
-        kind = self._kind
-        try:
-            expected = kind.load(current).__dict__
-        except PluginLoadError:
-            expected = {}
-        for name in (name for name in kind.stored if expected.get(name, loaded[name]) != loaded[name]):
-            if kind.load(image).__dict__[name] == loaded[name]:  # else a migration draws random numbers
-                # Otherwise the author has only edited a function, presumably to correct it.
-                harms = bool(self._has_edited_steps or (self._differences and self._has_type_migrations))
-                self._findings.add(unmigrated_sentence(name), f"{kind.name} object", image.oid, harms=harms)
+        redefined = self._standards.redefined
+        if image.schema > self._old.schema and image.schema in self._old.identities and not redefined:
+            return  # it has the values of the very migration that returns; see `_report_conflict`
+        has_retyped_migrations = bool(self._differences) and self._has_type_migrations
+        # Otherwise the author has only edited a function, presumably to correct it.
+        harms = self._guards_dormant or self._has_edited_steps or has_retyped_migrations
+        for name in differing_fields(self._kind, image, loaded, current):
+            text = unmigrated_sentence(name, redefined)
+            self._findings.add(text, f"{self._kind.name} object", image.oid, harms=harms, asks=True)
+
+    def _compare_defaults(self, current: Image, loaded: dict[str, Any]) -> None:
+        if self._standards.is_rollback or (current.kind, current.schema) != (
+            self._kind.name,
+            self._old.schema,
+        ):
+            return
+        if self._kind.schema == self._old.schema and not self._former_defaults.have_changed:
+            return
+        for text in self._former_defaults.problems(current, loaded):
+            self._findings.add(
+                text, f"{self._kind.name} object", current.oid, harms=self._guards_dormant, asks=True
+            )
 
     def _before(self, image: Image) -> dict[str, Any]:
         """Return the fields in the running version's schema, or none if the new one cannot produce that."""
@@ -186,24 +247,36 @@ class KindScan:
         text = sentence(cause, "which makes {} unreadable") if cause else text
         self._findings.add(text, f"{kind.name} object", image.oid, f": {reason}")
 
-    def invisible_fields(self) -> Iterator[InvisibleField]:
-        """After the scan, yield the stored fields that the new version no longer shows."""
-        kind = self._kind
-        removed = {
-            dotted((*each.place.new, each.place.member)): each.successors
+    def _removals(self) -> dict[str, Difference]:
+        """Return the removals of stored fields and keys that no type migration covers, by path."""
+        removals = {
+            dotted((*each.place.new, each.place.member)): each
             for each in self._differences
             if each.removed and each.effect in (Effect.HIDES, Effect.LOSES)
         }
-        for path in sorted(removed if self._old.is_running else removed.keys() | self.invisible):
-            if path.partition(".")[0] in (*kind.transients, *self._old.transients):
-                continue  # it keeps its value, or is a reset
-            if path == SPAWN_ELEVATION and issubclass(kind.cls, Entity):
-                continue  # the server's own field, in a world that has lost its floors
-            successors = removed.get(path, ())
-            if (objects := self.invisible[path] if self.reads_all else None) != 0:
-                yield InvisibleField(
-                    kind.name, path, objects, kind.schema, successors[0] if len(successors) == 1 else ""
-                )
+        return {path: each for path, each in removals.items() if self._can_become_invisible(path)}
+
+    def _can_become_invisible(self, path: str) -> bool:
+        if path.partition(".")[0] in (*self._kind.transients, *self._old.transients):
+            return False  # it keeps its value, or is a reset
+        # That is the server's own field, in a world that has lost its floors.
+        return not (path == SPAWN_ELEVATION and issubclass(self._kind.cls, Entity))
+
+    def invisible_fields(self) -> Iterator[InvisibleField]:
+        """After the scan, yield the stored fields that the new version no longer shows."""
+        kind = self._kind
+        removals = self._removals()
+        paths = set(removals)
+        if not self._old.is_running:
+            paths.update(filter(self._can_become_invisible, self.invisible))
+        for path in sorted(paths):
+            objects = self.invisible[path] if self.reads_all else None
+            if objects == 0:
+                continue
+            if removal := removals.get(path):
+                yield InvisibleField(kind.name, path, objects, kind.schema, removal.new_name, removal.added)
+            else:
+                yield InvisibleField(kind.name, path, objects, kind.schema)
 
     def dropped_fields(self) -> Iterator[Impact]:
         """After the scan, yield the fields that new migrations remove. Writing one is the consent to that.

@@ -110,6 +110,7 @@ class WorkScan:
     ) -> None:
         self._table = table
         self._old = old.handlers
+        self._redefined = new.redefined_since(old)
         self._handlers = stored_handlers(table)
         self._findings = findings
         running = {name for name, each in old.handlers.items() if each.is_running}
@@ -147,7 +148,7 @@ class WorkScan:
                     and name in current
                     and self._bind(name, current[name]) != self._bind(name, arguments)
                 ):
-                    problems = {unmigrated_sentence(f"an argument of {name}")}
+                    problems = {unmigrated_sentence(f"an argument of {name}", self._redefined)}
                 for text in problems:
                     self._findings.add(text, noun, oid)
             elif name in self._removed or (
@@ -195,22 +196,30 @@ class WorkScan:
             yield sentence(each, f"which changes {{}} of {name}")
 
     def _problems_of_results(self, record: dict[str, Any]) -> Iterator[str]:
-        """A result on its way does not name its `then`, so it is tested with each one that it resembles."""
-        is_on_its_way = record.get("op") == "result"
-        returned = record if is_on_its_way else record.get("parked") or {}
-        for name, differences in self._of_results.items():
-            if not (is_on_its_way or record.get("then") == name):
-                continue
-            shape, value = self._old[name].shape.slots[RESULT].shape, returned.get("value")
-            if isinstance(value, dict) and [*value] == [RESULT] and shape.resembles(value[RESULT]):
-                value = value[RESULT]
-            if shape == ANY and not record.get("parked"):
-                continue
-            if record.get("starts"):  # the old version is computing it
-                for each in (each for each in differences if each.effect in (*HARMFUL, Effect.CONVERTS)):
+        """Test a result that is on its way, parked or being computed, with the `then` that awaits it."""
+        if record.get("op") == "result":
+            name = record.get("awaited_by", "")
+            returned = record
+        else:
+            name = record.get("then", "")
+            returned = record.get("parked") or {}
+        if name not in self._of_results:
+            return
+        shape = self._old[name].shape.slots[RESULT].shape
+        if shape == ANY and not record.get("parked"):
+            return
+        if record.get("starts"):  # the old version is computing it
+            for each in self._of_results[name]:
+                if each.effect in (*HARMFUL, Effect.CONVERTS):
                     yield sentence(each, f"which may affect what {name} gets from {{}}")
-            elif "value" in returned and not returned.get("error") and shape.resembles(value):
-                yield from self._problems(name, {RESULT: value})
+            return
+        if "value" not in returned or returned.get("error"):
+            return
+        value = returned["value"]
+        if isinstance(value, dict) and [*value] == [RESULT] and shape.resembles(value[RESULT]):
+            value = value[RESULT]
+        if shape.resembles(value):  # otherwise the running version rejects it too
+            yield from self._problems(name, {RESULT: value})
 
     def _describe_removal(self, name: str) -> str:
         text = f"Removing {name.rpartition('/')[2]} leaves {{}} without a handler."

@@ -11,7 +11,7 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.plugin.reset_fields import ResetField
-from partition.objects.schema.conversion import Conversion, TransientValues, convert
+from partition.objects.schema.conversion import TransientValues, convert
 from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
 
 
@@ -42,22 +42,21 @@ def resets_of_values(kind: Kind, live: LiveValues) -> Iterator[ResetField]:
             yield _too_large(kind, name, reason)
         else:
             yield _misfit(kind, name, live.schema, reason)
-    renames = dict(_probable_renames(kind, conversion))
+    unset = [name for name in kind.transients if name not in conversion.values | conversion.misfits]
+    is_only_pair = len(unset) == len(conversion.undeclared) == 1
     for name, value in conversion.undeclared.items():
-        if name in renames:
-            yield _undeclared_rename(kind, name, renames[name], live.schema)
+        if value and _fits_any(kind, unset, value):
+            yield _undeclared_rename(kind, name, unset, unset[0] if is_only_pair else "NEW NAME", live.schema)
         elif value:
             yield _removed(kind, name)
 
 
-def _probable_renames(kind: Kind, conversion: Conversion) -> Iterator[tuple[str, str]]:
-    """Yield pairs of a discarded field that is not empty, and a new field that its value would fit."""
-    new_names = [name for name in kind.transients if name not in conversion.values | conversion.misfits]
-    for old_name, value in conversion.undeclared.items():
-        for new_name in new_names if value else ():
-            with suppress(*MISFIT_ERRORS):
-                kind.fields[new_name].adapted(value)
-                yield old_name, new_name
+def _fits_any(kind: Kind, names: list[str], value: object) -> bool:
+    for name in names:
+        with suppress(*MISFIT_ERRORS):
+            kind.fields[name].adapted(value)
+            return True
+    return False
 
 
 def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
@@ -88,11 +87,14 @@ def _removed(kind: Kind, name: str) -> ResetField:
     return ResetField(kind.name, name, text, is_removed=True)
 
 
-def _undeclared_rename(kind: Kind, old_name: str, new_name: str, old_schema: int) -> ResetField:
+def _undeclared_rename(
+    kind: Kind, old_name: str, unset: list[str], new_name: str, old_schema: int
+) -> ResetField:
     schema = max(kind.schema, old_schema + 1)
     text = (
         f"kind {kind.name}: {old_name} is no longer declared, so a reload discards its current values, and "
-        f"{new_name} starts with its default. To rename it, declare the kind with schema={schema}, and add "
+        f"{' or '.join(unset)} starts with its default. "
+        f"To rename it, declare the kind with schema={schema}, and add "
         f'plugin.migrate("{kind.name}", to={schema}, renamed={{"{old_name}": "{new_name}"}})'
     )
     return ResetField(kind.name, old_name, text)

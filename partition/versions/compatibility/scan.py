@@ -11,20 +11,21 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.messages import Image
+from connserver.plugin.editions import Rule
 from connserver.plugin.impacts import Impact, totals
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
-from connserver.world.entity import SERVER_FIELDS
 from partition.declared.plugin_table import PluginTable
 from partition.objects.schema.kinds import USER, Kind
 from partition.versions.compatibility.comparison import compare, unreadable_by_old
 from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
 from partition.versions.compatibility.differences import Difference, Effect
 from partition.versions.compatibility.findings import Findings
-from partition.versions.compatibility.objects import KindScan
+from partition.versions.compatibility.objects import KindScan, Standards
 from partition.versions.compatibility.pending_work import NOUNS, OPERATIONS, WorkScan, records_in
 from partition.versions.compatibility.resets import LiveValues
 from partition.versions.compatibility.shapes import ANY, Shape, dotted
+from partition.versions.compatibility.without_edition import stops_removal_of_kind
 
 
 class Item(Struct, frozen=True, array_like=True, gc=False):
@@ -64,6 +65,7 @@ class Verdict(Struct, frozen=True):
     canary_impacts: list[Impact] = []
     has_new_migrations: bool = False
     declarations: bytes = b""
+    raises_schema: bool = False
 
 
 class Scan:
@@ -74,9 +76,16 @@ class Scan:
     """
 
     def __init__(
-        self, old: Declarations, table: PluginTable, counts: Mapping[str, Mapping[int, int]], plugin: str = ""
+        self,
+        old: Declarations,
+        table: PluginTable,
+        counts: Mapping[str, Mapping[int, int]],
+        plugin: str = "",
+        *,
+        is_rollback: bool = False,
     ) -> None:
-        table.refuse_schemas({kind: set(schemas) for kind, schemas in counts.items()})
+        table.refuse_schemas(_readable_schemas(old, counts))
+        self._is_rollback = is_rollback
         self._table, self._counts, self._plugin = table, counts, plugin
         new = self._new = declarations_of(table)
         unknown = {
@@ -87,6 +96,7 @@ class Scan:
         old = self._old = replace(old, kinds=old.kinds | unknown)
         self._comparison = compare(self._changing(old), new)
         self._findings = Findings()
+        self._redefined = new.redefined_since(old)
         self._kinds = {name: self._scan_of(name, each) for name, each in self._comparison.kinds.items()}
         self._work = WorkScan(table, old, new, self._comparison.handlers, self._findings)
         self._replaced = dict(self._replaced_kinds())
@@ -111,8 +121,20 @@ class Scan:
         counts[kind.schema] += self._count(USER) if name == self._table.user_kind else 0
         forms = self._table.former_forms.get(kind.plugin)
         return KindScan(
-            kind, self._old.kinds[name], self._new.kinds[name], differences, counts, forms, self._findings
+            kind,
+            self._old.kinds[name],
+            self._new.kinds[name],
+            differences,
+            counts,
+            forms,
+            self._findings,
+            self._standards(kind.plugin),
         )
+
+    def _standards(self, plugin: str) -> Standards:
+        """A rollback is urgent, and is meant to hide what the newer version has added."""
+        rules = () if self._is_rollback else self._table.rules.get(plugin, ())
+        return Standards(rules, self._is_rollback, self._redefined)
 
     def _removed_kinds(self) -> dict[str, Declared]:
         return {
@@ -122,7 +144,7 @@ class Scan:
         }
 
     def _replaced_kinds(self) -> Iterator[tuple[str, str]]:
-        """Yield each removed kind beside a new one that resembles it, with the sentence about that."""
+        """Yield each removed kind whose objects stop the change, with the sentence about that."""
         old, new = self._old, self._new
         added = [name for name in new.kinds if name not in old.kinds or not old.kinds[name].is_running]
         for name, declared in self._removed_kinds().items():
@@ -133,16 +155,24 @@ class Scan:
                 )
                 yield name, text
                 continue
-            successors = [each for each in added if _resemble(declared, new.kinds[each])]
-            if name == old.user_kind and new.user_kind in added:
-                successors = [new.user_kind]
-            for successor in successors[:1]:
-                text = (
-                    f"The kind {name} is removed while {successor} is new, so the game loses {{}}. If you "
-                    f'renamed it, add plugin.migrate(kinds={{"{name}": "{successor}"}}); rooms and parts '
-                    "must keep their names."
-                )
-                yield name, text
+            is_forbidden = Rule.NO_HIDDEN_VALUES in self._standards(declared.plugin).rules
+            if is_forbidden or stops_removal_of_kind(name, added, old, new):
+                yield name, self._describe_removal(name, added)
+
+    def _describe_removal(self, name: str, added: list[str]) -> str:
+        if not added:
+            return (
+                f"The kind {name} is removed, so the game loses {{}}. To prevent that, keep it declared "
+                "until its objects are deleted."
+            )
+        is_only_pair = len(added) == len(self._removed_kinds()) == 1
+        new_name = added[0] if is_only_pair else "NEW NAME"
+        verb = "is" if len(added) == 1 else "are"
+        return (
+            f"The kind {name} is removed while {', '.join(added)} {verb} new, so the game loses {{}}. If you "
+            f'renamed it, add plugin.migrate(kinds={{"{name}": "{new_name}"}}); rooms and parts '
+            "must keep their names."
+        )
 
     def _scope(self) -> Scope:
         kinds: dict[str, list[int] | None] = dict.fromkeys(self._replaced)
@@ -163,10 +193,11 @@ class Scan:
     def _compared_forms(self) -> frozenset[str]:
         """A rollback is meant to bring back what the migrations have dropped from dormant values."""
         old, new = self._old, self._new
-        if any(self._plugin in ("", name) for name in old.reverted + new.reverted):
+        has_reverted = any(self._plugin in ("", name) for name in old.reverted + new.reverted)
+        if has_reverted and not self._redefined:
             return frozenset()
         kinds = [name for name in self._kinds if old.kinds[name].schema <= new.kinds[name].schema]
-        return frozenset([*kinds, *(NOUNS if old.migrations else ())])
+        return frozenset([*kinds, *(NOUNS if old.migrations or self._redefined else ())])
 
     def test(self, items: Iterable[Item]) -> None:
         """Test these items, which run the new version's migrations."""
@@ -217,6 +248,7 @@ class Scan:
                 *self._stranded_entities(),
             ],
             has_new_migrations=self._has_new_migrations(),
+            raises_schema=bool(self._raised_kinds()),
             declarations=self._remembered().packed(),
         )
 
@@ -226,10 +258,14 @@ class Scan:
         return [kind for kind in kinds if kind.cls in self._table.entities]
 
     def _has_new_migrations(self) -> bool:
-        """Whether other groups need this version's migrations to read its calls or its entities."""
+        """Whether other groups need this version's migrations to read its calls, entities or states."""
         if Counter(self._new.migrations) - Counter(self._old.migrations):
             return True
-        return any(kind.schema > self._old.kinds[kind.name].schema for kind in self._entity_kinds())
+        return any(map(self._table.travels, self._raised_kinds()))
+
+    def _raised_kinds(self) -> list[Kind]:
+        kinds = (self._table.kinds.by_name[name] for name in self._kinds)
+        return [kind for kind in kinds if kind.schema > self._old.kinds[kind.name].schema]
 
     def _stranded_entities(self) -> Iterator[Impact]:
         """Yield the entities that a group with the running version may be unable to read when they arrive."""
@@ -309,10 +345,13 @@ def _retiring(
     return replace(declared, retired=None if retired is None else retired | removed)
 
 
-def _resemble(old: Declared, new: Declared) -> bool:
-    """Whether two kinds have the same class name, or share most of the game's fields."""
-    before, after = (each.shape.declared.keys() - SERVER_FIELDS for each in (old, new))
-    return old.shape.name == new.shape.name or 2 * len(before & after) > len(before)
+def _readable_schemas(old: Declarations, counts: Mapping[str, Mapping[int, int]]) -> dict[str, set[int]]:
+    """An object that is unreadable already must not hold up every later update."""
+    stored = {kind: set(schemas) for kind, schemas in counts.items()}
+    for kind, declared in old.kinds.items():
+        if kind in stored and declared.is_running and declared.readable_schemas:
+            stored[kind].intersection_update(declared.readable_schemas)
+    return stored
 
 
 def _entity_in(handover: dict[str, Any]) -> Item:

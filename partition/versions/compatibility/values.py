@@ -141,9 +141,7 @@ class GroupValues:
 
     def _in_current_form(self, image: Image) -> Image | None:
         kind = self._kinds.by_name.get(image.kind)
-        if kind is None or not (
-            image.schema < kind.schema or (image.schema == kind.schema and kind.translated)
-        ):
+        if kind is None or (image.schema == kind.schema and not kind.translated):
             return None
         current = Image(image.oid, kind.name, kind.schema, _pack(kind.read(image)))
         return None if current == image else current

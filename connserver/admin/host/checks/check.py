@@ -69,7 +69,9 @@ def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckRes
 
     config = admin.config
     possible: list[str] = []
-    notes = [*validate(config, possible.append), *deletions_at_start(config, show), *memory_warnings(config)]
+    editions: list[str] = []
+    notes = validate(config, possible.append, editions.append)
+    notes += [*deletions_at_start(config, show), *memory_warnings(config), *editions]
     notes += possible if (known := running_legacy_notes(admin)) is None else known
     # Not in `examine`, because an outdated file must not block an upgrade.
     fault, note = missing_nodes_problem(admin)
@@ -90,7 +92,11 @@ def examine(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list
     return [*validate(config), *deletions_at_start(config, show)]
 
 
-def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -> list[str]:
+def validate(
+    config: ClusterConfig,
+    on_legacy: Callable[[str], None] = ignore,
+    on_edition: Callable[[str], None] = ignore,
+) -> list[str]:
     """Check what a configuration needs outside its file. Return notes, or raise ConfigError."""
     from connserver.plugin.requirements import requirements_of
     from connserver.runtime.web_files.problems import files_note
@@ -106,7 +112,9 @@ def validate(config: ClusterConfig, on_legacy: Callable[[str], None] = ignore) -
     findings.append(Finding(note=copy_notice(config)))
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
-        plugin_problem(config, notes.append, on_legacy=on_legacy) if config.plugins else ""
+        plugin_problem(config, notes.append, on_legacy=on_legacy, on_edition=on_edition)
+        if config.plugins
+        else ""
     ]
     if faults := [Fault(config.file.name, 0, problem) for problem in problems if problem]:
         raise ConfigError(faults)

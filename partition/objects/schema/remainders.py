@@ -1,0 +1,98 @@
+"""Keeps what a migration back would lose, for when the same migration runs again. Pure.
+
+A rollback turns 550 cents into 5 gold, which would become only 500 cents again. The object therefore gets a
+*remainder*: the fields that the round trip does not reproduce, in an invisible field of its own.
+
+Invariant: a remainder returns as a whole or not at all, and only if the game has not changed what those
+fields are computed from. Otherwise gold that a rollback has merged from two purses could be spent, and return
+too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from hashlib import blake2b
+from typing import Any, Final, TypeAlias
+
+import msgspec
+from msgspec import Struct
+
+from connserver.protocol.packing import reusable_packer
+from partition.objects.schema.identity import Identity
+
+REMAINDERS: Final = "cs.rolled_back"
+"""Their key in an object's stored form. The value is a byte string, which is hidden from operators."""
+
+Fields: TypeAlias = dict[str, Any]
+Trial: TypeAlias = Callable[[Fields], Fields | None]
+"""Runs a migration on a copy of some fields. Returns None if it is missing or fails."""
+
+_pack = reusable_packer()
+
+
+class Remainder(Struct, frozen=True, array_like=True):
+    """The `fields` as the rolled-back version had them.
+
+    `checksum` covers what the `migration` computes in their place. If that cannot be predicted, as when it
+    draws random numbers, the checksum covers its `inputs` instead.
+    """
+
+    migration: Identity
+    fields: Fields
+    checksum: bytes
+    inputs: list[str] | None = None
+
+    def applied(self, before: Fields, after: Fields, migration: Identity, down: Trial) -> Fields:
+        """Return the fields `after` a migration, with this remainder if it still belongs to them."""
+        if not self._is_unchanged(before, after):
+            return after
+        restored = after | self.fields
+        if migration.fingerprint == self.migration.fingerprint:
+            return restored
+        if migration.title != self.migration.title:
+            return after
+        # The code was edited. If the unit has changed from thousandths to cents, 500 is no longer 0 gold.
+        back = down(restored)
+        if back is not None and back == down(after):
+            return restored
+        return after
+
+    def _is_unchanged(self, before: Fields, after: Fields) -> bool:
+        if self.inputs is None:
+            return _checksum(after, self.fields) == self.checksum
+        return _checksum(before, self.inputs) == self.checksum
+
+
+def remainder_of(newer: Fields, older: Fields, migration: Identity, up: Trial) -> Remainder | None:
+    """Return what `up` would not bring back of the `newer` fields, which have become the `older` ones."""
+    again = up(older)
+    if again is None:
+        return Remainder(migration, newer, _checksum(older, older), list(older))
+    lost = {name: value for name, value in newer.items() if name not in again or again[name] != value}
+    if not lost:
+        return None
+    if up(older) != again:
+        return Remainder(migration, lost, _checksum(older, older), list(older))
+    return Remainder(migration, lost, _checksum(again, lost))
+
+
+def _checksum(fields: Fields, names: Iterable[str]) -> bytes:
+    return blake2b(_pack([fields.get(name) for name in names]), digest_size=8).digest()
+
+
+_decode = msgspec.msgpack.Decoder(dict[int, Remainder]).decode
+
+
+def take_remainders(fields: Fields) -> dict[int, Remainder]:
+    """Remove an object's remainders from its fields, and return them by schema."""
+    if REMAINDERS not in fields:
+        return {}
+    try:
+        return _decode(fields.pop(REMAINDERS))
+    except (msgspec.DecodeError, TypeError):
+        return {}  # release 0.7.0 passes them to the game's migrations, like any invisible field
+
+
+def pack_remainders(remainders: dict[int, Remainder]) -> bytes:
+    """Return the value of REMAINDERS."""
+    return _pack(msgspec.to_builtins(remainders, builtin_types=[bytes]))

@@ -1,0 +1,126 @@
+"""Finds the objects whose values would depend on when they were last written.
+
+Objects are migrated when they are read, so a dormant one meets the migrations and defaults of the new
+version, and an active one has met those of the running version. Both must end up with the same values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgpack
+from msgspec import Struct
+
+from connserver.cluster.messages import Image
+from connserver.errors import PluginLoadError
+from connserver.protocol.packing import reusable_packer
+from partition.objects.schema.kinds import Kind
+from partition.objects.stored_form import read_fields
+from partition.versions.compatibility.declarations import Declared
+
+_pack = reusable_packer()
+
+
+class Conflict(Struct, frozen=True):
+    """The objects from `schema` on have had another migration than the new version has under that number.
+
+    Unless it `is_certain`, the author may only have renamed and tidied a function.
+    """
+
+    schema: int
+    text: str
+    is_certain: bool = True
+
+
+def conflicts(old: Declared, new: Declared) -> Iterator[Conflict]:
+    """Yield the schema numbers that stand for another migration in the new version."""
+    for schema, was in old.identities.items():
+        now = new.identities.get(schema)
+        if now is None or schema > new.schema or now.fingerprint == was.fingerprint:
+            continue
+        subject = f"Schema {schema} of {new.shape.name}"
+        if schema > old.schema:
+            yield Conflict(
+                schema,
+                f"{subject} has another migration than in the version that was rolled back, whose values are "
+                "still in {}. To prevent that, finish any upgrade of ConnServer, and try again. If objects "
+                "remain, write or delete them, or keep the former migration and correct it in a new schema.",
+            )
+        elif moved_to := _new_number(schema, old, new):
+            yield Conflict(
+                schema,
+                f"{subject} is live as {was.title}, which would run again as schema {moved_to} in {{}}. To "
+                f"prevent that, keep to={schema} for it, and give new migrations the higher numbers.",
+            )
+        elif now.title != was.title:
+            yield Conflict(
+                schema,
+                f"{subject} is live as {was.title}, so {now.title} would never run in {{}}. To prevent that, "
+                f"keep the live migration as it is, and add the change as schema {new.schema + 1}.",
+                is_certain=False,
+            )
+
+
+def _new_number(schema: int, old: Declared, new: Declared) -> int:
+    """Return the higher number that the new version gives to a live migration, or 0."""
+    was = old.identities[schema]
+    keeps_title = new.identities[schema].title == was.title
+    for number in range(old.schema + 1, new.schema + 1):
+        if (candidate := new.identities.get(number)) is None:
+            continue
+        if candidate.fingerprint == was.fingerprint:
+            return number
+        if candidate.title == was.title and not keeps_title:
+            return number
+    return 0
+
+
+def differing_fields(kind: Kind, image: Image, loaded: dict[str, Any], twin: Image) -> list[str]:
+    """Return the fields in which an object, `loaded` from this image, differs from its twin."""
+    try:
+        expected = kind.load(twin).__dict__
+    except PluginLoadError:
+        return []
+    names = [name for name in kind.stored if expected[name] != loaded[name]]
+    if not names:
+        return []
+    again = kind.load(image).__dict__
+    return [name for name in names if again[name] == loaded[name]]  # else a migration draws random numbers
+
+
+class FormerDefaults:
+    """The defaults of the running version, which an object stores only when it is next written."""
+
+    def __init__(self, kind: Kind, old: Declared) -> None:
+        self._kind = kind
+        self._old = old
+        self._defaults: dict[str, Any] = {}
+        if old.defaults:
+            self._defaults = msgpack.unpackb(old.defaults, strict_map_key=False)
+        new = kind.defaults()
+        self.have_changed = any(new.get(name, value) != value for name, value in self._defaults.items())
+
+    def problems(self, current: Image, loaded: dict[str, Any]) -> Iterator[str]:
+        """Describe the defaults that an object loses. `current` is in the running version's schema."""
+        fields = read_fields(current)
+        absent = {name: value for name, value in self._defaults.items() if name not in fields}
+
+        def matters(defaults: dict[str, Any]) -> bool:
+            twin = Image(current.oid, current.kind, current.schema, _pack(fields | defaults))
+            return bool(differing_fields(self._kind, current, loaded, twin))
+
+        if absent and matters(absent):
+            for name, value in absent.items():
+                if matters({name: value}):
+                    yield self._describe(name, value)
+
+    def _describe(self, name: str, default: Any) -> str:
+        owner = self._kind.cls.__name__
+        schema = self._old.schema + 1
+        return (
+            f"{owner}.{name} gets another value in {{}}, which nothing has written since it was added, "
+            "than in the others. To prevent that, migrate with a function, "
+            f"@plugin.migrate({owner}, to={schema}), and "
+            f'begin it with fields.setdefault("{name}", {default!r}).'
+        )
