@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any
 
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord, WorkerReport
+from connserver.cluster.messages.routes import StatusRow
 from connserver.protocol.ids import format_oid
 from partition.features.transactions.waits import describe_waits
 from partition.group import Group
 from partition.objects.groups import reserved_groups
 from partition.objects.memory import MemoryLimit
+from partition.objects.store import Store
 from partition.process.promotion import ActivePrimary
 from partition.process.worker_state import WorkerState
 
@@ -43,8 +46,6 @@ def report(
     else:
         storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
     applied = backup.applied if backup else 0
-    damaged = backup.store.damaged()[:MAX_DAMAGED_OBJECTS] if backup else []
-    unreadable = list(primary.group.store.unreadable())[:MAX_DAMAGED_OBJECTS] if primary else []
     failing = primary.group.dispatcher.failing() if primary else []
     slow = primary.group.scheduler.slow() if primary else []
     held_timers = primary.group.timer_runs.held if primary else 0  # they have an alert of their own
@@ -64,13 +65,7 @@ def report(
         parked_calls=primary.group.executor.unresolved - held_timers if primary else 0,
         held_timers=held_timers,
         failing=[{**row} for row in failing],
-        damaged=[
-            *({"oid": format_oid(image.oid), "kind": image.kind} for image in damaged),
-            *(
-                {"oid": format_oid(image.oid), "kind": image.kind, "schema": image.schema}
-                for image in unreadable
-            ),
-        ],
+        damaged=_unusable_objects(backup.store, is_primary=primary is not None) if backup else [],
         waits=describe_waits(primary.group.core) if primary else [],
         backlogs=backlogs(primary.group) if primary else [],
         rejected=primary.group.rejections.broken_methods() if primary else [],
@@ -114,3 +109,13 @@ def erasure_steps(group: int, erasures: Sequence[Erasure]) -> list[OperationReco
                 )
             ]
     return []
+
+
+def _unusable_objects(store: Store, *, is_primary: bool) -> list[StatusRow]:
+    rows: list[StatusRow] = []
+    for image in store.damaged()[:MAX_DAMAGED_OBJECTS]:
+        rows.append({"oid": format_oid(image.oid), "kind": image.kind})
+    if is_primary:  # a backup gets the objects of a new version before it has loaded that version
+        for image in islice(store.unreadable(), MAX_DAMAGED_OBJECTS):
+            rows.append({"oid": format_oid(image.oid), "kind": image.kind, "schema": image.schema})
+    return rows

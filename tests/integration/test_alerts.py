@@ -47,6 +47,10 @@ slow = Path({broken!r}).with_name("slow")
 class Sleeper(Object):
     pass
 
+@plugin.kind("stray")
+class Stray(Object):
+    pass
+
 @plugin.method("alarm.fill")
 def fill(ctx: Context, me: Object, mb: int) -> None:
     if used_memory() < mb << 20:
@@ -59,6 +63,7 @@ def fail(ctx: Context, me: Object) -> None:
 @plugin.method("alarm.sleep")
 def sleep(ctx: Context, me: Object) -> None:
     ctx.objects.create(Sleeper, near=me)
+    ctx.objects.create(Stray, near=me)
 
 @plugin.method("alarm.queue")
 def queue(ctx: Context, me: Object) -> None:
@@ -141,13 +146,14 @@ def connected(cluster: Cluster) -> psycopg.Connection:
 
 
 def damage_an_object(cluster: Cluster) -> None:
-    """Corrupt an object in PostgreSQL, and restart the cluster from the database."""
+    """Corrupt an object in PostgreSQL, give another an unknown schema, and restart from the database."""
     with login(cluster.gateways[0], "ann") as voice:
         voice.good("alarm.sleep")
     wait_for("an archived object", lambda: cluster.archived("sleeper"), 20)
     with connected(cluster) as database:
         for table in ("objects", "newer"):
             database.execute(f"UPDATE {table} SET data = '\\xc1' WHERE kind = 'sleeper'")
+            database.execute(f"UPDATE {table} SET schema = 7 WHERE kind = 'stray'")
     assert cluster.down() == 0
     cluster.up()
 
@@ -181,6 +187,7 @@ def alerts(cluster: Cluster) -> set[str]:
         "clients-refused",
         "gateway-silent",
         "object-damaged",
+        "object-unreadable",
         "plugin-unloadable",
         "process-down",
         "storage-lagging",

@@ -84,7 +84,7 @@ class Scan:
         *,
         is_rollback: bool = False,
     ) -> None:
-        table.refuse_schemas(_readable_schemas(old, counts))
+        table.refuse_schemas(_required_schemas(old, table, counts))
         self._is_rollback = is_rollback
         self._table, self._counts, self._plugin = table, counts, plugin
         new = self._new = declarations_of(table)
@@ -345,13 +345,16 @@ def _retiring(
     return replace(declared, retired=None if retired is None else retired | removed)
 
 
-def _readable_schemas(old: Declarations, counts: Mapping[str, Mapping[int, int]]) -> dict[str, set[int]]:
-    """An object that is unreadable already must not hold up every later update."""
-    stored = {kind: set(schemas) for kind, schemas in counts.items()}
-    for kind, declared in old.kinds.items():
-        if kind in stored and declared.is_running and declared.readable_schemas:
-            stored[kind].intersection_update(declared.readable_schemas)
-    return stored
+def _required_schemas(
+    old: Declarations, table: PluginTable, counts: Mapping[str, Mapping[int, int]]
+) -> dict[str, set[int]]:
+    """An object that is unreadable already holds up only the updates that raise its kind's schema."""
+    required = {name: set(schemas) for name, schemas in counts.items()}
+    for name in required.keys() & old.kinds.keys() & table.kinds.by_name.keys():
+        was = old.kinds[name]
+        if was.is_running and was.readable_schemas and table.kinds.by_name[name].schema <= was.schema:
+            required[name].intersection_update(was.readable_schemas)
+    return required
 
 
 def _entity_in(handover: dict[str, Any]) -> Item:

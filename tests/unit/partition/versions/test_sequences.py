@@ -92,9 +92,9 @@ def test_the_next_primary_finishes_a_rewrite():
     twins.roll_back()
     assert twins.values() == [5, 5]
     assert twins.group.scheduler.rewrites.remaining() == 1
-    twins.world.restart()
+    twins.world.restart(0)
     twins.world.advance(2)
-    twins.world.restart()
+    twins.world.restart(0)
     assert twins.world.schemas("player") == {1}
     assert twins.values() == [5, 5]
 
@@ -191,9 +191,9 @@ def test_a_transient_field_is_migrated_back_although_its_object_was_never_writte
         player.call("game.run")
     twins.update(game("heat: int = transient(0)", scaled("heat", 10)))
     twins.world.advance(1)
-    twins.world.restart()
+    twins.world.restart(0)
     twins.roll_back()
-    twins.world.restart()
+    twins.world.restart(0)
     assert twins.values("heat") == [5, 5]
 
 
@@ -306,7 +306,7 @@ def test_an_object_in_an_unknown_schema_blocks_neither_a_start_nor_an_update():
     stray = Image(oid, "player", 2, twins.group.store.image(oid).data)
     twins.group.system_objects.place(stray)
     twins.world._cluster.settle()
-    twins.world.restart()
+    twins.world.restart(0)
     update(twins.world, game("gold: int | None = 0"))
     assert list(twins.group.store.unreadable()) == [stray]
     twins.update(CENTS)
