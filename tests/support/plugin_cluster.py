@@ -56,6 +56,7 @@ class PluginCluster(FakeAdmin):
             for node in NODES
         }
         self.is_changing = False
+        self.rewriting: Callable[[], int] = int
         self.first_partitions = even_groups(2).firsts
         self.dead_nodes: set[str] = set()
         self.fixed_kinds: list[str] = []
@@ -117,7 +118,7 @@ class PluginCluster(FakeAdmin):
         if command == LIST:
             plugins = [row for row in self.plugins if row.group == group]
             listing = {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
-            return listing | {"is_changing": self.is_changing}
+            return listing | {"is_changing": self.is_changing, "rewriting": self.rewriting()}
         assert arguments.get("revision") == (None if arguments["action"] == "announce" else 4)
         plan = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4, **self.plan_extras}
         plan["invisible"] = [field.row() for field in self.invisible]

@@ -201,3 +201,13 @@ def test_a_typed_answer_accepts_the_harm_of_the_refused_files(
     assert "`cs-cluster plugin reload toys --allow-harm`" in refusal and "`cs-cluster reset`" in refusal
     assert "Clients break." not in "".join(messages)
     assert cluster.switched_groups == ([] if saves_again else [0, 1])
+
+
+def test_a_save_that_hides_values_stops_only_if_somebody_can_answer(tmp_path: Path) -> None:
+    cluster, folders = PluginCluster(toys="old"), {plugin_folder(tmp_path, "toys", ""): 250}
+    cluster.invisible = [InvisibleField("toy", "colour", 2, 1)]
+    with pytest.raises(ClusterError, match="colour is no longer declared"):
+        sync_plugins(cluster, folders, can_ask=True)
+    assert not cluster.switched_groups
+    assert sync_plugins(cluster, folders, ["toys"], can_ask=True).changed == ["toys"]
+    assert sync_plugins(cluster, folders).changed == ["toys"]

@@ -319,3 +319,30 @@ def test_an_object_that_fails_to_load_is_reported():
     with pytest.raises(PluginLoadError):
         twins.group.store.live(parse_oid(twins.ann.oid))
     assert [image.oid for image in twins.group.store.unreadable()] == [parse_oid(twins.ann.oid)]
+
+
+# --- results ---
+
+INSPECTION = """
+@dataclass
+class Sword: xp: int = 0
+@plugin.internal
+def forged(ctx, me: Player, result: Result[Sword]): ...
+@plugin.internal
+def told(ctx, me: Player, result: Result): ...
+@plugin.internal
+def skill(ctx, me: Player): return {"xp": 3}
+@plugin.method("game.inspect")
+def inspect(ctx, me: Player, other: Ref, then: str): ctx.call(other, skill, then=globals()[then])
+"""
+
+
+@pytest.mark.parametrize("then", ["forged", "told"])
+def test_a_result_is_tested_only_with_its_own_then(then):
+    world = TestWorld([version(FIRST, INSPECTION).plugin])
+    ann = world.login("ann")
+    bob = world.login("bob", apart_from=ann)
+    with world.hold(ann.group):
+        ann.start("game.inspect", other=bob, then=then)
+        stopped = refusal(world, FIRST, INSPECTION.replace("xp: int", "level: int"))
+    assert bool(stopped) == (then == "forged")

@@ -112,3 +112,28 @@ def test_a_start_gives_the_verdict_of_all_groups_unless_that_takes_long(tmp_path
     cluster.scan_for(12, CHECK)
     _, advice = describe_pending_reloads(cluster, folders, "cs plugin reload")
     assert "run `cs plugin reload --dry-run toys " in advice
+
+
+@pytest.mark.parametrize("raises_schema", [False, True])
+def test_only_a_higher_schema_waits_for_a_rollback_to_finish(tmp_path: Path, raises_schema: bool) -> None:
+    cluster, steps = planning(raises_schema=raises_schema), []
+    finished_at = cluster.clock.monotonic() + 200
+    cluster.rewriting = lambda: max(round(finished_at - cluster.clock.monotonic()), 0)
+    reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")), show=steps.append)
+    assert (cluster.rewriting() == 0) == raises_schema
+    assert any("rewrite 2 objects" in step for step in steps) == raises_schema
+
+
+def test_a_stalled_rewrite_ends_the_reload(tmp_path: Path) -> None:
+    cluster = planning(raises_schema=True)
+    cluster.rewriting = lambda: 1
+    with pytest.raises(ClusterError, match="no progress"):
+        reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")))
+    assert not cluster.switched_groups
+
+
+def test_a_second_canary_with_migrations_is_harmful(tmp_path: Path) -> None:
+    cluster = planning(needs_announcement=True)
+    cluster.plugins[0] = replace(cluster.plugins[0], digest="canary")
+    with pytest.raises(ConsentMissing, match="Group 0 runs a third version"):
+        reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")), "1")
