@@ -324,6 +324,7 @@ class Group:
         self.executor.plugins_changed()
         self.scheduler.periodic_tasks.plugins_changed()
         self.scheduler.rewrites.plugins_changed()
+        self.session_services.erasures.plugins_changed()
         self.room_services.members.load()
         self._start_world_time()
         self.states.refresh()

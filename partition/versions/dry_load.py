@@ -211,6 +211,8 @@ def _rewritten_kinds(request: Load, table: PluginTable) -> set[str]:
     for name, kind in table.kinds.by_name.items():
         if table.travels(kind) or kind.transients:  # the schemas of snapshots are not counted
             continue
+        if name == table.user_kind and any(map(reads_last_fields, table.deletions)):
+            continue  # nor are those of deleted guests whose handlers are parked
         if all(schema <= kind.schema for schema in request.stored.counts.get(name, ())):
             rewritten.add(name)
     return rewritten - _lowered_kinds(request.old, table)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import ClassVar, Final
@@ -27,7 +28,7 @@ from connserver.cluster.admin_api import players
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.cluster.states import ErasurePhaseName
-from connserver.errors import ClientError
+from connserver.errors import ClientError, PluginLoadError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
 from connserver.protocol.records import field, replace
 from connserver.util.backoff import Backoff
@@ -52,6 +53,8 @@ from partition.kernel.waiting.work import Work
 from partition.messages.callers import SYSTEM_CALLER, Caller, operator
 from partition.messages.operations import EraseEvents, EraseUser, EventsErased
 from partition.objects.erased_user import ErasedUser
+from partition.objects.exact_form import PACK_ERRORS
+from partition.objects.schema.conversion import image_in_schema
 from partition.objects.schema.kinds import USER
 from partition.objects.transaction import Blocked
 
@@ -133,6 +136,15 @@ class Erasures:
             self._track(oid, record)
             if record.phase != "rooms" or record.paused_at is not None:
                 self._due[oid] = 0.0
+        self.plugins_changed()
+
+    def plugins_changed(self) -> None:
+        """Rewrite the deleted users after a rollback, because their schema number may be used again."""
+        kind = self._outcomes.plugins.kind_of_user()
+        for oid, record in list(self._records.items()):
+            if record.last is not None and record.last.schema > kind.schema:
+                with suppress(PluginLoadError, *PACK_ERRORS):  # its handlers fail with the reason
+                    self._store(oid, replace(record, last=image_in_schema(kind, record.last)))
 
     def refusal(self, name: str) -> ClientError | None:
         """The error for a login of a user who is being erased."""

@@ -5,27 +5,39 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from types import CodeType, FunctionType
-from typing import Any
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final
 from zlib import crc32
 
 from msgspec import Struct
 
 from connserver.plugin.migrations import DeclaredMigration
 
+RENAMING: Final = "the renaming or dropping of fields"
+"""The title of every migration that computes nothing."""
+
 
 class Identity(Struct, frozen=True, array_like=True):
-    """`title` survives a correction of the migration. Its `fingerprint` survives a new function name."""
+    """`title` survives a correction of the migration. Its `fingerprint` survives a new function name.
+
+    The fingerprint is 0 for native code, which cannot be inspected.
+    """
 
     title: str
     fingerprint: int
 
+    def is_same_as(self, other: Identity) -> bool:
+        """Whether both are known to have the same code."""
+        return self.fingerprint != 0 and self.fingerprint == other.fingerprint
+
 
 def identity_of(step: Callable[..., Any]) -> Identity:
     """Identify a kind's migration."""
+    if str(getattr(step, "__module__", "")).startswith("partition.native."):
+        return Identity("a native function", 0)
     if not isinstance(step, DeclaredMigration):
         return Identity(f"the function {getattr(step, '__name__', '')}", fingerprint_of(step))
-    title = "the renaming or dropping of fields"
+    title = RENAMING
     if step.converts:
         title = f"the conversion of {', '.join(sorted(step.converted))}"
     content = (tuple(step.moved.items()), step.dropped, tuple(step.converted.items()))
@@ -62,8 +74,11 @@ def _used_values(function: FunctionType) -> Iterator[object]:
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # the variable was never assigned
             yield cell.cell_contents
-    for name in _names_in(function.__code__):
-        value = function.__globals__.get(name)
+    names = list(_names_in(function.__code__))
+    values = [function.__globals__.get(name) for name in names]
+    for namespace in [vars(each) for each in values if isinstance(each, type | ModuleType)]:
+        values += map(namespace.get, names)  # such as `prices.RATE`
+    for value in values:
         is_imported = isinstance(value, FunctionType) and value.__globals__ is not function.__globals__
         if value is not None and not is_imported:
             yield value

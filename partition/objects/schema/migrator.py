@@ -14,7 +14,13 @@ from connserver.protocol.objects import copied
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.plain_values import to_plain
 from partition.objects.schema.migration_fields import MigrationFields
-from partition.objects.schema.remainders import REMAINDERS, pack_remainders, remainder_of, take_remainders
+from partition.objects.schema.remainders import (
+    REMAINDERS,
+    pack_remainders,
+    remainder_of,
+    take_remainders,
+    without_derived,
+)
 
 if TYPE_CHECKING:
     from partition.objects.schema.kinds import Kind, Migration, RawFields
@@ -91,6 +97,8 @@ class Migrator:
         newer = self._as_stored(fields)
         older = self._as_stored(self._apply(to, step, fields, self._transients))
         up = partial(self._try, schema, kind.undone[schema])
+        if to == kind.schema:
+            older = without_derived(older, kind.fields, up)
         if remainder := remainder_of(newer, older, kind.identities[schema], up):
             self._remainders[schema] = remainder
         return older

@@ -10,7 +10,7 @@ too.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from hashlib import blake2b
 from typing import Any, Final, TypeAlias
 
@@ -47,13 +47,15 @@ class Remainder(Struct, frozen=True, array_like=True):
         if not self._is_unchanged(before, after):
             return after
         restored = after | self.fields
-        if migration.fingerprint == self.migration.fingerprint:
+        if migration.is_same_as(self.migration):
             return restored
-        if migration.title != self.migration.title:
-            return after
-        # The code was edited. If the unit has changed from thousandths to cents, 500 is no longer 0 gold.
+        # The code was edited, so the values must still lead back to the present ones. If the unit has changed
+        # from thousandths to cents, they do not: 500 is no longer 0 gold.
         back = down(restored)
-        if back is not None and back == down(after):
+        if back is None:
+            return after
+        usual = down(after) or {}
+        if all(value in (before.get(name), usual.get(name)) for name, value in back.items()):
             return restored
         return after
 
@@ -61,6 +63,21 @@ class Remainder(Struct, frozen=True, array_like=True):
         if self.inputs is None:
             return _checksum(after, self.fields) == self.checksum
         return _checksum(before, self.inputs) == self.checksum
+
+
+def without_derived(older: Fields, declared: Container[str], up: Trial) -> Fields:
+    """Leave out the invisible fields that `up` would compute again.
+
+    A corrected migration could otherwise take what the faulty one has computed for stored data.
+    """
+    visible = {name: value for name, value in older.items() if name in declared}
+    if len(visible) == len(older):
+        return older
+    computed = up(visible) or {}
+    derived = {
+        name for name in older.keys() & computed.keys() - visible.keys() if computed[name] == older[name]
+    }
+    return {name: value for name, value in older.items() if name not in derived}
 
 
 def remainder_of(newer: Fields, older: Fields, migration: Identity, up: Trial) -> Remainder | None:

@@ -163,7 +163,7 @@ class ShapeComparer:
         for stored, slot in new.slots.items():
             here = replace(_into(place, stored), new=(*place.new, slot.name), member=stored)
             if slot.name and not old.slots.get(stored, Slot("", ANY)).name and (former := self._former(here)):
-                yield from self.compare(former, slot.shape, here)
+                yield from self.compare(former, slot.shape, replace(here, member=slot.name))
         if place.old and not self._is_kind and new.declared.keys() - filled:
             for parent, _, name in (path.rpartition(".") for path in self._retired or ()):
                 if parent == dotted(place.old) and name not in new.slots:  # see `without_unknown_members`
@@ -240,7 +240,10 @@ class ShapeComparer:
         new_name = next(iter(added)) if is_alone and len(added) == 1 else ""
         if added:
             change += f" while {', '.join(added)} {'is' if len(added) == 1 else 'are'} new"
-            remedy = place.migration(f'renamed={{"{name}": "{new_name or "NEW NAME"}"}}')
+            options = f'renamed={{"{name}": "{new_name or "NEW NAME"}"}}'
+            if new_name and added[new_name].shape.classes.isdisjoint(slot.shape.classes):
+                options += f', converted={{"{new_name}": (FUNCTION, FUNCTION_BACK)}}'
+            remedy = place.migration(options)
             remedy += f', or dropped=["{name}"] if they are unrelated'
         keeps_default = all(added[each].default == slot.default for each in receivers or added)
         yield Difference(

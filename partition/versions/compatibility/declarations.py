@@ -58,6 +58,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
 
     * `schema`, `transients`, `sensitive`: those of a kind. `steps` describes its declared migrations.
     * `identities`, `readable_schemas` and the packed `defaults`: see `Kind`. They are empty if unknown.
+    * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
@@ -77,6 +78,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     identities: dict[int, Identity] = {}
     readable_schemas: tuple[int, ...] = ()
     defaults: bytes = b""
+    retired_defaults: dict[str, str] = {}
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -128,9 +130,18 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
 
 def _with_history(running: Mapping[str, Declared], earlier: Mapping[str, Declared]) -> dict[str, Declared]:
     return {name: replace(each, is_running=False) for name, each in earlier.items()} | {
-        name: replace(each, retired=earlier[name].retired if name in earlier else None)
-        for name, each in running.items()
+        name: _succeeding(each, earlier.get(name)) for name, each in running.items()
     }
+
+
+def _succeeding(declared: Declared, earlier: Declared | None) -> Declared:
+    if earlier is None:
+        return replace(declared, retired=None)
+    defaults = dict(earlier.retired_defaults)
+    if earlier.schema:
+        defaults |= {name: slot.default for name, slot in earlier.shape.declared.items()}
+    retired_defaults = {name: text for name, text in defaults.items() if name not in declared.shape.slots}
+    return replace(declared, retired=earlier.retired, retired_defaults=retired_defaults)
 
 
 def stored_handlers(table: PluginTable) -> dict[str, Method | DurableFunction]:

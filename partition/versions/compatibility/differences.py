@@ -64,7 +64,7 @@ class Place(Struct, frozen=True):
         """Tell the game's author how to declare a migration of the owner."""
         if self.schema and self.is_converted:  # a schema can have only one migration
             line = f"plugin.migrate({self.owner}, to={self.schema})"
-            return f"extend {line} with {option}"
+            return f"extend {line} with {option} (if it is a function, let that do so)"
         if self.schema:
             line = f"plugin.migrate({self.owner}, to={self.schema}, {option})"
             return f"declare {self.owner} with schema={self.schema}, and add {line}"

@@ -33,7 +33,7 @@ from partition.versions.compatibility.findings import (
 )
 from partition.versions.compatibility.resets import LiveValues, resets_of_image, resets_of_values
 from partition.versions.compatibility.shapes import dotted, values_at
-from partition.versions.compatibility.write_times import FormerDefaults, conflicts, differing_fields
+from partition.versions.compatibility.write_times import Conflict, FormerDefaults, conflicts, differing_fields
 
 MAX_COUNTED_OBJECTS: Final = 1_000
 """A larger kind is not read just to count the objects in which a field becomes invisible."""
@@ -71,10 +71,12 @@ class KindScan:
         self._forms = forms
         self._findings = findings
         self._standards = standards
-        self._conflicts = [] if standards.is_rollback else list(conflicts(old, new))
-        self._former_defaults = FormerDefaults(kind, old)
-        self._readable_schemas = kind.readable_schemas()
         self._guards_dormant = Rule.SAME_FOR_DORMANT in standards.rules
+        self._conflicts: list[Conflict] = []
+        if not standards.is_rollback:
+            self._conflicts = list(conflicts(old, new, is_strict=self._guards_dormant))
+        self._former_defaults = FormerDefaults(kind, old, new)
+        self._readable_schemas = kind.readable_schemas()
         self._forbidden_removals: list[Difference] = []
         if Rule.NO_HIDDEN_VALUES in standards.rules:
             self._forbidden_removals = list(self._removals().values())
@@ -160,6 +162,8 @@ class KindScan:
             self._findings.add(f"{change}, which deletes it from {{}}.", noun, image.oid, harms=False)
         if changes:
             return
+        if live is not None and self._standards.redefined:
+            self._report_transients(live)
         if current is not None:
             self._compare_forms(image, current, loaded)
         self._compare_defaults(current or image, loaded)
@@ -168,18 +172,19 @@ class KindScan:
         """Report a migration that is not the one which the object has had. Return whether that is a harm."""
         for conflict in self._conflicts:
             if image.schema >= conflict.schema:
-                harms = conflict.is_certain or self._guards_dormant
                 self._findings.add(
-                    conflict.text, f"{self._kind.name} object", image.oid, harms=harms, asks=True
+                    conflict.text, f"{self._kind.name} object", image.oid, harms=conflict.harms, asks=True
                 )
-                if harms:
+                if conflict.harms:
                     return True
         return False
 
     def _compare_forms(self, image: Image, current: Image, loaded: dict[str, Any]) -> None:
         """A dormant object must read as if the running version had written it."""
         redefined = self._standards.redefined
-        if image.schema > self._old.schema and image.schema in self._old.identities and not redefined:
+        writer = self._old.identities.get(image.schema)
+        has_known_writer = writer is not None and writer.fingerprint != 0
+        if image.schema > self._old.schema and has_known_writer and not redefined:
             return  # it has the values of the very migration that returns; see `_report_conflict`
         has_retyped_migrations = bool(self._differences) and self._has_type_migrations
         # Otherwise the author has only edited a function, presumably to correct it.
@@ -187,6 +192,14 @@ class KindScan:
         for name in differing_fields(self._kind, image, loaded, current):
             text = unmigrated_sentence(name, redefined)
             self._findings.add(text, f"{self._kind.name} object", image.oid, harms=harms, asks=True)
+
+    def _report_transients(self, live: LiveValues) -> None:
+        """A snapshot can have the form of a rolled-back type, even if the values in memory no longer do."""
+        values = msgpack.unpackb(live.values)
+        for field in self._kind.translated:
+            if values.get(field.name):
+                text = unmigrated_sentence(field.name, self._standards.redefined)
+                self._findings.add(text, f"{self._kind.name} object", live.image.oid)
 
     def _compare_defaults(self, current: Image, loaded: dict[str, Any]) -> None:
         if self._standards.is_rollback or (current.kind, current.schema) != (

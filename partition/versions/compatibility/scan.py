@@ -16,6 +16,7 @@ from connserver.plugin.impacts import Impact, totals
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.declared.plugin_table import PluginTable
+from partition.features.sessions.deletion_handlers import reads_last_fields
 from partition.objects.schema.kinds import USER, Kind
 from partition.versions.compatibility.comparison import compare, unreadable_by_old
 from partition.versions.compatibility.declarations import Declarations, Declared, declarations_of
@@ -177,11 +178,14 @@ class Scan:
     def _scope(self) -> Scope:
         kinds: dict[str, list[int] | None] = dict.fromkeys(self._replaced)
         with_transients: set[str] = set()
+        # An entity can be on its way between two groups, and a deleted guest can wait for its handler.
+        is_carried = bool(self._table.worlds) or any(map(reads_last_fields, self._table.deletions))
+        carriers = list(OPERATIONS) if is_carried else []
         for name, scan in self._kinds.items():
             stored_as = self._table.kinds.stored_as(self._table.kinds.by_name[name])
             with_transients.update(stored_as if scan.reads_transients else ())
-            if scan.reads_all:  # an entity can be on its way between two groups
-                kinds |= dict.fromkeys([*stored_as, *(OPERATIONS if self._table.worlds else ())])
+            if scan.reads_all:
+                kinds |= dict.fromkeys([*stored_as, *carriers])
             elif scan.outdated_schemas:
                 kinds[name] = scan.outdated_schemas
         return Scope(
@@ -211,6 +215,8 @@ class Scan:
                 self._work.test(item.image.kind, record, current)
                 if record.get("op") == "entity.handover" and record.get("data"):
                     self._test_object(_entity_in(record))
+                elif isinstance(record.get("last"), list):
+                    self._test_object(Item(Image(*record["last"])))
 
     def _test_object(self, item: Item) -> None:
         image, kind = item.image, self._table.kinds.of_image(item.image)

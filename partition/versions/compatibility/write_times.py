@@ -15,9 +15,11 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.packing import reusable_packer
+from partition.objects.schema.identity import RENAMING
 from partition.objects.schema.kinds import Kind
 from partition.objects.stored_form import read_fields
 from partition.versions.compatibility.declarations import Declared
+from partition.versions.compatibility.differences import Place
 
 _pack = reusable_packer()
 
@@ -25,15 +27,15 @@ _pack = reusable_packer()
 class Conflict(Struct, frozen=True):
     """The objects from `schema` on have had another migration than the new version has under that number.
 
-    Unless it `is_certain`, the author may only have renamed and tidied a function.
+    Unless it `harms`, the author may only have tidied a function.
     """
 
     schema: int
     text: str
-    is_certain: bool = True
+    harms: bool = True
 
 
-def conflicts(old: Declared, new: Declared) -> Iterator[Conflict]:
+def conflicts(old: Declared, new: Declared, *, is_strict: bool) -> Iterator[Conflict]:
     """Yield the schema numbers that stand for another migration in the new version."""
     for schema, was in old.identities.items():
         now = new.identities.get(schema)
@@ -44,8 +46,9 @@ def conflicts(old: Declared, new: Declared) -> Iterator[Conflict]:
             yield Conflict(
                 schema,
                 f"{subject} has another migration than in the version that was rolled back, whose values are "
-                "still in {}. To prevent that, finish any upgrade of ConnServer, and try again. If objects "
-                "remain, write or delete them, or keep the former migration and correct it in a new schema.",
+                "still in {}. To prevent that, finish any upgrade of ConnServer, let moving entities arrive, "
+                "and try again. If objects remain, write or delete them, or keep the former migration and "
+                "correct it in a new schema.",
             )
         elif moved_to := _new_number(schema, old, new):
             yield Conflict(
@@ -53,25 +56,32 @@ def conflicts(old: Declared, new: Declared) -> Iterator[Conflict]:
                 f"{subject} is live as {was.title}, which would run again as schema {moved_to} in {{}}. To "
                 f"prevent that, keep to={schema} for it, and give new migrations the higher numbers.",
             )
-        elif now.title != was.title:
+        elif now.title != was.title and (was.title != RENAMING or schema in new.steps):
             yield Conflict(
                 schema,
                 f"{subject} is live as {was.title}, so {now.title} would never run in {{}}. To prevent that, "
                 f"keep the live migration as it is, and add the change as schema {new.schema + 1}.",
-                is_certain=False,
+                harms=is_strict,
+            )
+        else:
+            yield Conflict(
+                schema,
+                f"{subject} has an edited migration, but its former code has already run in {{}}. If the "
+                f"edit changes a result, roll back first, or add it as schema {new.schema + 1}.",
+                harms=False,
             )
 
 
 def _new_number(schema: int, old: Declared, new: Declared) -> int:
     """Return the higher number that the new version gives to a live migration, or 0."""
     was = old.identities[schema]
-    keeps_title = new.identities[schema].title == was.title
+    has_telling_title = was.title not in (RENAMING, new.identities[schema].title)
     for number in range(old.schema + 1, new.schema + 1):
         if (candidate := new.identities.get(number)) is None:
             continue
-        if candidate.fingerprint == was.fingerprint:
+        if candidate.is_same_as(was):
             return number
-        if candidate.title == was.title and not keeps_title:
+        if candidate.title == was.title and has_telling_title:
             return number
     return 0
 
@@ -92,18 +102,28 @@ def differing_fields(kind: Kind, image: Image, loaded: dict[str, Any], twin: Ima
 class FormerDefaults:
     """The defaults of the running version, which an object stores only when it is next written."""
 
-    def __init__(self, kind: Kind, old: Declared) -> None:
+    def __init__(self, kind: Kind, old: Declared, new: Declared) -> None:
         self._kind = kind
         self._old = old
         self._defaults: dict[str, Any] = {}
         if old.defaults:
             self._defaults = msgpack.unpackb(old.defaults, strict_map_key=False)
-        new = kind.defaults()
-        self.have_changed = any(new.get(name, value) != value for name, value in self._defaults.items())
+        self._returning = {
+            name: default
+            for name, default in old.retired_defaults.items()
+            if name in kind.stored and new.shape.slots[name].default != default
+        }
+        """The invisible fields that are declared again with another default."""
+        defaults = kind.defaults()
+        is_edited = any(defaults.get(name, value) != value for name, value in self._defaults.items())
+        self.have_changed = is_edited or bool(self._returning)
 
     def problems(self, current: Image, loaded: dict[str, Any]) -> Iterator[str]:
         """Describe the defaults that an object loses. `current` is in the running version's schema."""
         fields = read_fields(current)
+        for name, default in self._returning.items():
+            if name in fields and repr(fields[name]) == default and loaded[name] == fields[name]:
+                yield self._describe_return(name, default)
         absent = {name: value for name, value in self._defaults.items() if name not in fields}
 
         def matters(defaults: dict[str, Any]) -> bool:
@@ -114,6 +134,11 @@ class FormerDefaults:
             for name, value in absent.items():
                 if matters({name: value}):
                     yield self._describe(name, value)
+
+    def _describe_return(self, name: str, default: str) -> str:
+        place = Place(owner=self._kind.cls.__name__, member=name, schema=self._kind.schema + 1)
+        remedy = place.migration(f'dropped=["{name}"]')
+        return f"{place} returns in {{}} with its former default, {default}. To reset it in all, {remedy}."
 
     def _describe(self, name: str, default: Any) -> str:
         owner = self._kind.cls.__name__

@@ -346,3 +346,44 @@ def test_a_result_is_tested_only_with_its_own_then(then):
         ann.start("game.inspect", other=bob, then=then)
         stopped = refusal(world, FIRST, INSPECTION.replace("xp: int", "level: int"))
     assert bool(stopped) == (then == "forged")
+
+
+# --- edited functions ---
+
+
+def ranked(up):
+    return game(f"{GOLD}; rank: int = 0", functions(up))
+
+
+def test_progress_survives_the_tidying_of_a_rolled_back_function():
+    twins = Twins()
+    twins.update(ranked("{**fields, 'rank': 1}"))
+    twins.world.put(twins.ann, rank=40)
+    twins.roll_back()
+    twins.update(ranked("fields | {'rank': 1}"))
+    assert twins.values("rank") == [40, 1]
+
+
+def test_a_corrected_function_does_not_see_what_the_faulty_one_has_computed():
+    twins = Twins(gold=5)
+    twins.update(ranked("{'rank': fields['gold'] * 1000, **fields}"))
+    twins.roll_back()
+    twins.update(ranked("{'rank': fields['gold'] * 100, **fields}"))
+    assert twins.values("rank") == [500, 500]
+
+
+def test_an_edit_is_reported_although_no_object_is_dormant():
+    twins = Twins(gold=5)
+    twins.update(FAULTY)
+    twins.bob.call("game.play")
+    assert "former code has already run in 2 player objects" in twins.update(CENTS)
+
+
+def test_a_field_does_not_return_with_its_faulty_default():
+    twins = Twins()
+    twins.update(game(f"{GOLD}; gems: int = 1000"))
+    twins.roll_back()
+    fields = f"{GOLD}; gems: int = 10"
+    advice = refusal(twins.world, game(fields, edition=2027)).partition("and add ")[2].partition(". ")[0]
+    twins.update(game(fields, advice, edition=2027))
+    assert twins.values("gems") == [10, 10]
