@@ -405,7 +405,7 @@ def _refuse_losses(
         )
         raise HarmRefused(message, plugin) if flags == [ALLOW_HARM] else ClusterError(message)
     if can_ask and risks.doubts and not allow_harm:
-        raise HarmRefused(" ".join(risks.doubts), plugin)
+        raise HarmRefused(" ".join(risks.doubts).removesuffix("."), plugin)
 
 
 async def _in_daemon_thread(work: Callable[[], T]) -> T:

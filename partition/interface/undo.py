@@ -11,6 +11,7 @@ from connserver.protocol.ids import Groups
 from connserver.protocol.records import record_reader
 from partition.archive.in_flight import KINDS, InFlight, caller_of
 from partition.features.background.jobs import JobState
+from partition.features.scheduling.rewrites import CALLED as REWRITE
 from partition.features.sessions.erasures import Erasure
 from partition.features.undo.links import Conflict, Path
 from partition.features.undo.reversal import MergeRules, other_differences, reversed_in, with_timers
@@ -28,6 +29,7 @@ from partition.messages.callers import Caller
 from partition.messages.operations import Return, Reversal
 
 __all__ = [
+    "REWRITE",
     "ZONE_FIELDS",
     "Conflict",
     "MergeRules",

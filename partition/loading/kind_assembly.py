@@ -117,11 +117,18 @@ def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]
         kind, _ = kinds.get(newer.renamed_kinds.stored(declared.name), (None, None))
         if kind is None or kind.plugin != newer.name:
             continue
-        kind.down = {**_migrations(newer, declared, down=True), **kind.down}
         up = _migrations(newer, declared, down=False)
+        down = _migrations(newer, declared, down=True)
+        identities = {to: identity_of(step) for to, step in up.items()}
+        kind.identities = {**{to: identities[to] for to in up if to > kind.schema}, **kind.identities}
+        for to, identity in identities.items():
+            # A later version has used this number again, and its values may have another unit.
+            if kind.identities.get(to, identity).fingerprint != identity.fingerprint:
+                del up[to]
+                down.pop(to - 1, None)
+        kind.down = {**down, **kind.down}
         undone = {to: step for to, step in up.items() if to > kind.schema and to - 1 in kind.down}
         kind.undone = {**undone, **kind.undone}
-        kind.identities = {**{to: identity_of(step) for to, step in undone.items()}, **kind.identities}
 
 
 def _check_downtime_field(declared: KindDeclaration, fields: dict[str, Field]) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import chain, groupby, takewhile
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from uuid import UUID
 
@@ -30,6 +30,7 @@ from connserver.world.stored_tiles import is_chunk
 from partition.interface.history import MARK, REDACTED
 from partition.interface.objects import NAME, TIMER, Masking
 from partition.interface.undo import (
+    REWRITE,
     Conflict,
     MergeRules,
     Path,
@@ -159,15 +160,17 @@ def plan_undo(
 
     `ignored` are the undos and the undone actions, and `restores` the restores of areas that are in effect.
     """
-    relevant = (
-        _with_defaults(row, declarations)
-        for row in changes
-        if (row.called not in CLEANUP_HANDLERS or row.after) and not is_bookkeeping(row)
-    )
+    relevant = (_with_defaults(row, declarations) for row in changes if _can_be_undone(row))
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
     actions = [rows for rows in actions if not only_creates_avatar([row.recorded or row for row in rows])]
     add_timer_targets(actions, past)
     return _Planner(past, declarations, options, payments, unfinished, ignored, restores).plan(actions)
+
+
+def _can_be_undone(row: Change) -> bool:
+    if row.called in CLEANUP_HANDLERS and row.after is None:
+        return False
+    return row.called != REWRITE and not is_bookkeeping(row)
 
 
 def only_creates_avatar(rows: list[Change]) -> bool:
@@ -281,6 +284,10 @@ class _Planner:
         self._ignored = ignored
         self._restores = restores
         self._restored: dict[int, list[Change]] = {}
+        self._oldest: dict[int, tuple[int, ...]] = {}
+        """By object, the position of its oldest change among the actions."""
+        self._rollbacks: dict[int, tuple[int, ...]] = {}
+        """By object, the position of its latest change in a lower schema than the current one."""
         self._tiles: dict[int, TileHistory] = {}
         self._plan = Plan(declarations.masking, payments.actions)
         self._objects: dict[int, _Tracked] = {}
@@ -292,6 +299,8 @@ class _Planner:
         """Return the plan for these actions."""
         created = (row for rows in actions for row in rows if row.before is None)
         self._spawned = {row.oid for row in created if is_entity_state(fields_of(row.after))}
+        for row in chain.from_iterable(actions):
+            self._oldest[row.oid] = min(row.position, self._oldest.get(row.oid, row.position))
         for rows in newest_first(actions):
             self._consider(rows)
         return self._finish()
@@ -399,6 +408,8 @@ class _Planner:
         schemas = {image.schema for image in (row.before, row.after, tracked.image) if image is not None}
         if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
+        if schemas != {1} and self._was_rolled_back_since(row):
+            raise Conflict("was stored by a version of its plugin that was rolled back")
         before, after = self._fields(row.before), self._fields(row.after)
         if is_chunk(row.kind, after or before):
             self._tile_history(row).check_unchanged_since(row, tracked.state)
@@ -428,6 +439,16 @@ class _Planner:
             ]
         except Conflict as conflict:
             raise Conflict(f"{conflict}, apart from what was paid for later", conflict.counters) from None
+
+    def _was_rolled_back_since(self, row: Change) -> bool:
+        """Whether an object has left its schema downwards, after which that number can mean another unit."""
+        if row.oid not in self._rollbacks:
+            oldest = self._oldest.get(row.oid, row.position)
+            later = takewhile(lambda each: each.position > oldest, self._past.changes(row.oid))
+            schema = self._declarations.schema(row.kind) or 0
+            lowered = (each.position for each in later if each.after and each.after.schema < schema)
+            self._rollbacks[row.oid] = next(lowered, ())
+        return self._rollbacks[row.oid] > row.position
 
     def _tile_history(self, row: Change) -> TileHistory:
         if row.oid not in self._tiles:

@@ -34,6 +34,7 @@ from partition.objects.schema.identity import Identity
 from partition.objects.schema.invisible import Invisible, Part, Parts, Reading, stored_value
 from partition.objects.schema.migrator import NAME as NAME
 from partition.objects.schema.migrator import Migrator
+from partition.objects.schema.remainders import REMAINDERS
 from partition.objects.schema.translators import DROPPED, Translate
 from partition.objects.stored_form import read_fields
 from partition.objects.tracking.watched_maps import normalized
@@ -173,7 +174,7 @@ class Kind(Struct, eq=False):
     undone: Mapping[int, Migration] = msgspec.field(default_factory=dict)
     """The migrations up to the higher schemas of versions that were rolled back, or that other groups run."""
     identities: Mapping[int, Identity] = msgspec.field(default_factory=dict)
-    """Those of `up` and `undone`."""
+    """Which migration each schema number stands for, including those of other versions."""
     undo: UndoPolicy = "reverse"
     fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
@@ -340,9 +341,10 @@ class Kind(Struct, eq=False):
 
     def too_large(self, data: bytes) -> ValueError:
         """The error for an object whose stored form, `data`, exceeds the size limit."""
-        return ValueError(
-            f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are allowed"
-        )
+        text = f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are allowed"
+        if _pack(REMAINDERS) in data:
+            text += ", including the values that a rollback keeps until the kind's next migration"
+        return ValueError(text)
 
     def _add_invisible(self, instance: Object, fields: dict[str, Any], known: Parts | None) -> None:
         """Add the data that the kind does not declare to the fields that are stored."""

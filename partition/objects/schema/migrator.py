@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 NAME: Final = "cs.name"
 """The key of an object's name in its stored form; no field can have this name."""
 
-MAX_BYTES_WITH_REMAINDERS: Final = OBJECT_BYTES * 3 // 4
+MAX_REMAINDER_BYTES: Final = OBJECT_BYTES // 4
+SPARE_BYTES: Final = 16 << 10
 """Remainders must leave an object room to grow."""
 
 _pack = reusable_packer()
@@ -71,7 +72,8 @@ class Migrator:
         if not self._remainders:
             return
         packed = pack_remainders(self._remainders)
-        if len(_pack(self._as_stored(fields))) + len(packed) > MAX_BYTES_WITH_REMAINDERS:
+        room = OBJECT_BYTES - SPARE_BYTES - len(_pack(self._as_stored(fields)))
+        if len(packed) > min(room, MAX_REMAINDER_BYTES):
             self.has_lost_remainders = True
         else:
             fields[REMAINDERS] = packed

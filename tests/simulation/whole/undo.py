@@ -44,7 +44,7 @@ class UndoneTrade(Trade):
         newest = {oid: image for group in archive.rows for oid, image in archive.newest(group).items()}
         plan = plan_undo(
             [change for change in changes if change.action in bought],
-            SimpleNamespace(image=newest.get, timers_of=lambda _: []),
+            SimpleNamespace(image=newest.get, timers_of=lambda _: [], changes=lambda _: []),
             Declarations({"player": DeclaredKind(schema=2, defaults={})}),
             Options(),
             Payments(),

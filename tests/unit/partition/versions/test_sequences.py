@@ -10,6 +10,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
 from connserver.protocol.ids import parse_oid
 from connserver.testing import TestWorld
+from partition.loading.assembly import assemble
 from tests.support.updates import refusal, update, version
 
 
@@ -387,3 +388,30 @@ def test_a_field_does_not_return_with_its_faulty_default():
     advice = refusal(twins.world, game(fields, edition=2027)).partition("and add ")[2].partition(". ")[0]
     twins.update(game(fields, advice, edition=2027))
     assert twins.values("gems") == [10, 10]
+
+
+def test_a_migration_never_gets_the_way_back_of_an_abandoned_one():
+    first, abandoned = version(FIRST).plugin, version(FAULTY).plugin
+    one_way = version(game(GOLD, "plugin.migrate(Player, to=2, converted={'gold': abs})")).plugin
+    canary = assemble([one_way], [abandoned])
+    other_group = assemble([first], [one_way], lenders=[abandoned])
+    assert not canary.kind_of_user().down
+    assert not other_group.kind_of_user().down
+
+
+def test_a_deleted_user_is_migrated_back_while_its_handler_fails():
+    hooks = """
+@plugin.method("game.quit")
+def quit(ctx, me: Player): ctx.erase_user(me)
+@plugin.on_delete
+def refund(ctx, user: str, last: Player): REFUNDS.append(last.gold)
+"""
+    refunds = []
+    twins = Twins(FIRST + hooks, gold=5)
+    twins.update(FAULTY + hooks)
+    for player in (twins.ann, twins.bob):
+        player.call("game.quit")
+    twins.roll_back()
+    twins.world.use([version(CENTS + hooks, REFUNDS=refunds).plugin])
+    twins.world.advance(5)
+    assert refunds == [500, 500]
