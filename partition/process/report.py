@@ -11,6 +11,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.cluster.messages.routes import StatusRow
 from connserver.protocol.ids import format_oid
+from connserver.util.quantities import counted
 from partition.features.transactions.waits import describe_waits
 from partition.group import Group
 from partition.objects.groups import reserved_groups
@@ -78,10 +79,16 @@ def report(
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,
         groups=state.known_groups if backup else [],
         reserved=reserved_groups(backup.store) if backup else [],
-        operations=erasure_steps(group, primary.group.session_services.erasures.describe(""))
-        if primary
-        else [],
+        operations=_operations(primary.group) if primary else [],
     )
+
+
+def _operations(group: Group) -> list[OperationRecord]:
+    operations = erasure_steps(group.group, group.session_services.erasures.describe(""))
+    if remaining := group.scheduler.rewrites.remaining():
+        text = f"rewriting {counted(remaining, 'object')}"
+        operations.append(OperationRecord("rollback", f"group {group.group}", 1, 1, text))
+    return operations
 
 
 def backlogs(group: Group) -> list[str]:

@@ -121,7 +121,10 @@ class Rehearser:
         for _ in snapshot.read_into(load):
             pass
         store = load.finish()
-        verdict = check_offline(store, stored, running, old, table)
+        # `deploy` makes a rollback of a return to the previous version.
+        known = {each.digest for plugin in kept.plugins for each in (plugin.chosen, plugin.previous) if each}
+        is_rollback = all(plugin.chosen.digest in known for plugin in wanted.plugins)
+        verdict = check_offline(store, stored, running, old, table, is_rollback=is_rollback)
         findings.impacts += verdict.impacts
         findings.resets += verdict.resets
         if not findings.stored_loads:

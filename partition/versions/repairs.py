@@ -66,7 +66,13 @@ def with_folders(
 
 
 def check_offline(
-    store: Store, stored: PluginSet, running: PluginTable, old: Declarations, new: PluginTable
+    store: Store,
+    stored: PluginSet,
+    running: PluginTable,
+    old: Declarations,
+    new: PluginTable,
+    *,
+    is_rollback: bool = False,
 ) -> Verdict:
     """Make the check of a reload for all plugins at once, on a copy of a group. Raises PluginLoadError.
 
@@ -75,7 +81,7 @@ def check_offline(
     store.bind(running.kinds)
     data = stored_data(store, running, remembered=stored.fixed, now=time.time())
     data.refuse_changed_options(new)
-    scan = Scan(old, new, data.counts)
+    scan = Scan(old, new, data.counts, is_rollback=is_rollback)
     with closing(GroupValues(store, running)) as values:
         scan.test(values.all(scan.scope))
     verdict = scan.verdict()

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime
+from itertools import pairwise
 from random import Random
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -224,3 +226,18 @@ def test_no_undo_breaks_an_invariant(name: str) -> None:
                 table.apply(Step(step.common, step.target, frozenset(), None))
                 merged += 1
     assert merged > SEEDS // 5, "the rule must not simply refuse"
+
+
+def test_an_action_of_a_rolled_back_version_is_kept_although_its_schema_number_has_returned() -> None:
+    states = [(2, 0), (2, 3_500), (1, 3), (2, 300), (2, 10_300)]
+    images = [Image(1, "purse", schema, msgpack.packb({"gold": gold})) for schema, gold in states]
+    history = [
+        Change(1, (op, 0), UUID(int=op), 0, datetime.fromtimestamp(op, UTC), "ann", "earn", *pair)
+        for op, pair in enumerate(pairwise(images), 1)
+    ]
+    past = SimpleNamespace(
+        image=lambda _: images[-1], changes=lambda _: reversed(history), timers_of=lambda _: []
+    )
+    declarations = Declarations({"purse": DeclaredKind(schema=2, defaults={})})
+    assert not plan_undo(history[:1], past, declarations, Options(), Payments()).undone
+    assert plan_undo(history[-1:], past, declarations, Options(), Payments()).undone
