@@ -13,6 +13,7 @@ from connserver.cli import confirmation, plugins
 from connserver.cli.host import deletions
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError
+from connserver.plugin.invisible_fields import InvisibleField
 from tests.support.plugin_cluster import CHECK, HARM, RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
@@ -216,3 +217,24 @@ def test_check_reports_progress_and_harm_and_fails(deleting: PluginCluster) -> N
     assert (report["warnings"], report["client_breaks"]) == ([harm], [BREAK])
     assert result.stderr == "group 0: still checking: 0 of 1 objects\n"
     assert text.exit_code == result.exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("line", "is_attended", "switches"),
+    [
+        ("reload toys next", True, False),
+        ("reload toys next", False, True),
+        ("reload toys next --yes", True, True),
+        ("rollback toys", True, True),
+    ],
+)
+def test_invisible_values_are_a_question_only_at_a_terminal(
+    deleting: PluginCluster, monkeypatch: pytest.MonkeyPatch, line: str, is_attended: bool, switches: bool
+) -> None:
+    deleting.plan_extras = {}
+    deleting.invisible = [InvisibleField("toy", "colour", 2, 1, new_fields=("hue", "shade"))]
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: is_attended)
+    monkeypatch.setattr(deletions, "is_attended", lambda: is_attended)
+    result = CliRunner().invoke(plugins.plugin_command, line, input="n")
+    assert bool(deleting.switched_groups) == switches
+    assert "New beside it: hue, shade" in result.output
