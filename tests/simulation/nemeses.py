@@ -236,11 +236,25 @@ class Nemesis:
             return not any(node.blank for node in nodes) or self.world.random.random() < 0.5
         if self.world.long_cuts or any(node.lost_disk for node in nodes):
             return False
+        if self._is_beginning_an_era():
+            return False
         return all(
             node.set is not None
             and all(r.status in (Status.NORMAL, Status.VIEW_CHANGE) for r in node.set.replicas.values())
             for node in nodes
         ) and not (self.world.moves and any(self.world.is_single(group) for group in self.world.placements))
+
+    def _is_beginning_an_era(self) -> bool:
+        """Return whether a replica has yet to join its group's newest era, as while a split starts a log.
+
+        A majority opens an era. The third replica is still NORMAL in the former one, but has nothing of the
+        new log, so a lost disk would leave only one copy, and the group would wait for `recover`.
+        """
+        hosts = [node.set for node in self.world.nodes.values() if node.set is not None]
+        return any(
+            len({host.replicas[group].era for host in hosts if group in host.replicas}) > 1
+            for group in self.world.placements
+        )
 
     def _lose_disk(self) -> None:
         if not self._may_lose_disk():
