@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.cluster.admin_api.recovery import Pending
 from connserver.cluster.codec import decode, encode
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Attach, ProcessRecord, ProcessTable
 from connserver.cluster.messages.nodes import GOSSIP_TOPIC
 from connserver.protocol.records import replace
@@ -75,6 +76,7 @@ class Gossip:
             wall_ms=lambda: int(self.process.wall() * 1000),
             clock=self.process.clock,
             archive=node.archive,
+            level=KNOWN,
         )
         logs = Logs(world, node)
         archive = SimpleNamespace(state=lambda group: Pending())
