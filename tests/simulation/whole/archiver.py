@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from connserver.cluster.messages import Cause, Image
-from connserver.errors import StorageError
-from connserver.protocol.ids import SPLIT_ERA, even_groups, split_base_op
+from connserver.errors import AwaitingSplit, StorageError
+from connserver.protocol.ids import SPLIT_ERA, even_groups, object_id, split_base_op
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase
 from partition.archive.outcomes import ArchiveStatus, Close, Finish, GroupRow, Open, Outcome, Woke, Write
-from partition.objects.groups import GROUPS, groups_in
+from partition.objects.groups import GROUPS, NEXT_LOCAL, groups_in
 from partition.objects.rounds import ROUND
 from partition.objects.tables.bulk_load import BulkLoad
 from tests.simulation.whole.processes import Process
@@ -354,5 +354,9 @@ def open_snapshot(access: ArchiveAccess, group: int) -> Iterator[Snapshot]:
     if archive is None or archive.down:
         raise StorageError("PostgreSQL is down")
     if group not in archive.rows:
-        raise StorageError(f"the archive has no partition group {group}")
+        reservation = archive.newest(0).get(object_id(0, NEXT_LOCAL))
+        planned = groups_in(reservation) if reservation else archive.groups
+        if group >= len(planned):
+            raise StorageError(f"the archive has no partition group {group}")
+        raise AwaitingSplit(archive.groups.of(object_id(planned.firsts[group], 0)))
     yield Snapshot(archive.rows[group], archive.newest(group).values())

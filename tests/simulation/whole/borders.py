@@ -1,6 +1,6 @@
 """A crowd trades and builds across the borders between two groups, with the real workers and gateways.
 
-A run either has random faults, with or without a split, or kills a worker before one numbered effect.
+A run kills a worker before one numbered effect. The swarm has the random faults.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from tests.failures.border_crowd import GAME, KINDS, Carrier, audit
 from tests.simulation.whole.bots import Bot
 from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.failpoints import Failpoints
-from tests.simulation.whole.nemesis import WholeNemesis
-from tests.simulation.whole.splitting import SplitWorld
 from tests.simulation.whole.trade import apart, kill_worker
 from tests.simulation.whole.world import WholeWorld
 
@@ -63,15 +61,15 @@ class Hero(Bot):
 class Crowd:
     """One run. `drops` and `crossings` say how much has happened."""
 
-    def __init__(self, seed, *, splits=False, players=6):
-        self.world = world = SplitWorld(seed, (GAME,)) if splits else WholeWorld(seed, plugins=(GAME,))
+    def __init__(self, seed, players):
+        self.world = world = WholeWorld(seed, plugins=(GAME,))
         world.settings.window_s, world.settings.history_days = 120, 1
         self.users = [f"hero{number}" for number in range(players)]
         self.heroes = []
         self.drops = self.crossings = 0
 
-    def run(self, actions, *, faults=False, failpoints=None):
-        world, failpoints = self.world, failpoints or Failpoints()
+    def run(self, actions, failpoints):
+        world = self.world
         with simulated_environment(world), failpoints.watching():
             for node in world.nodes.values():
                 world.boot(node)
@@ -81,28 +79,18 @@ class Crowd:
             failpoints.armed = True
             for hero in self.heroes:
                 hero.actions = actions
-            if faults:
-                nemesis = WholeNemesis(world, self.heroes)
-                nemesis.chosen.append(self._set_a_clock)
-                world.run_until(world.now + 4.0)
-                nemesis.stopped = True
-                world.heal()
             self._until(lambda: not any(hero.actions for hero in self.heroes))
             failpoints.armed = False
             self._finish()
             world.end()
         return self
 
-    def _set_a_clock(self):
-        random = self.world.random
-        random.choice(self.world.whole_nodes).clock_error_s = random.choice((0, 1, -1, 30, -300, -86_400))
-
     def _finish(self):
         # Inputs may be lost, so one more shows that every player is served again.
         self.world.run_until(self.world.now + 1.0)
         for hero in self.heroes:
             hero.carrier.input("avatar.steer", {"dx": 0, "dy": 0})
-        self._until(lambda: all(hero.done for hero in self.heroes) and getattr(self.world, "served_at", True))
+        self._until(lambda: all(hero.done for hero in self.heroes))
         self._until(lambda: not self.world.judge.still_pending())
         groups = self.world.judge.folded.values()
         self.drops = audit(
@@ -116,11 +104,6 @@ class Crowd:
             waiting = [(hero.user, hero.open, hero.carrier._pending) for hero in self.heroes if not hero.done]
             assert self.world.now < end, self.world.judge.still_pending() or waiting
             self.world.run_until(self.world.now + 0.02)
-
-
-def run_with_faults(seed):
-    """Run a crowd with random faults. With an even seed, the world starts as one group, which is split."""
-    return Crowd(seed, splits=seed % 2 == 0).run(40, faults=True)
 
 
 SHORT_RUN = {"seed": 3, "players": 3}

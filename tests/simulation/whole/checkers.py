@@ -67,6 +67,12 @@ class WholeCheckers(Checkers):
         self.folded = {int(group): CommittedState() for group in world.placements}
         self._once: dict[tuple[Any, ...], tuple[int, Any]] = {}
 
+    def add_group(self, group: GroupId) -> None:
+        """Follow the log of a group that a split will create."""
+        self.truth[group] = {}
+        self.eras[group] = [NewEra(1, 0)]
+        self.folded[int(group)] = CommittedState()
+
     def begin_with(self, objects: Iterable[Image]) -> None:
         """Start from these objects, as the state at op 0 of each group."""
         groups = len(self.folded)
@@ -153,7 +159,7 @@ class WholeCheckers(Checkers):
             if split_groups := self._split_groups(group, folded.entries[at]):
                 folded.archived = kept(folded.archived, split_groups, group)
         folded.archived_op = op
-        if comparable_objects(objects.values()) != comparable_objects(folded.archived.values()):
+        if not are_equal(objects, folded.archived):
             self.violation(f"g{group}: the archive at op {op} is not the committed state")
 
     def era_begun(self, group: GroupId, era: int, log: ReplicaLog, archived_op: int) -> int:
@@ -202,7 +208,7 @@ class WholeCheckers(Checkers):
             backup = worker._state.backup if worker is not None else None
             if backup is None:
                 continue
-            if comparable_objects(backup.store.images()) != comparable_objects(folded.state.values()):
+            if not are_equal({image.oid: image for image in backup.store.images()}, folded.state):
                 self.violation(f"{node.name} g{group}: the worker's state is not that of op {folded.op}")
 
     def still_pending(self) -> str:
@@ -410,10 +416,17 @@ def apply(state: State, images: Iterable[Image]) -> None:
             state[image.oid] = image
 
 
-def comparable_objects(images: Iterable[Image]) -> dict[int, tuple[str, Any]]:
+def are_equal(state: State, other: State) -> bool:
+    """Compare two states. Only objects with different bytes are unpacked."""
+    own = [image for oid, image in state.items() if other.get(oid) != image]
+    others = [image for oid, image in other.items() if state.get(oid) != image]
+    return comparable_objects(own) == comparable_objects(others)
+
+
+def comparable_objects(images: Iterable[Image]) -> dict[int, tuple[str, int, Any]]:
     """Return comparable objects by id, without the kinds in IGNORED_KINDS."""
     return {
-        image.oid: (image.kind, msgpack.unpackb(image.data, strict_map_key=False))
+        image.oid: (image.kind, image.schema, msgpack.unpackb(image.data, strict_map_key=False))
         for image in images
         if image.data is not None and image.kind not in IGNORED_KINDS
     }

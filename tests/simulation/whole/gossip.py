@@ -25,16 +25,17 @@ from gossip.consensus.replica import ReplicaStatus
 from gossip.effects import (
     LogNote,
     NodeEffect,
+    Place,
     Publish,
     SendLocal,
     SendPeer,
     StoreArchive,
     StoreIncarnation,
+    StorePlacement,
 )
 from gossip.membership.membership import MembershipTiming
 from gossip.node import GossipNode
 from gossip.peers.admission import NodeIdentity
-from gossip.placement.placement import compute
 from gossip.startup import StartupState
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged, Replication
 from gossip.workers.worker_processes import WorkerProcesses
@@ -64,14 +65,14 @@ class Gossip:
                 cluster="simulated",
                 node=node.name,
                 names=tuple(world.nodes),
-                groups=len(world.placements),
+                groups=world.settings.groups,
                 digest=options.config.digest,
                 sections={},
                 process=f"{node.name}#{boot}",
             ),
             incarnation=node.incarnation,
             boot=boot,
-            placement=compute("simulated", CLUSTER_ID, tuple(world.nodes), len(world.placements)),
+            placement=world.placement_of(node),
             placement_damaged=False,
             wall_ms=lambda: int(self.process.wall() * 1000),
             clock=self.process.clock,
@@ -165,6 +166,10 @@ class Gossip:
                     node.incarnation = incarnation
                 case StoreArchive(current, proposal):
                     node.archive = replace(node.archive, current=current, proposal=proposal)
+                case StorePlacement(placement):
+                    node.placement = placement
+                case Place():
+                    self._world.place(node, effect)
                 case LogNote(event="group.moved"):
                     self._world.coverage["primaries_moved"] += 1
         self.machine.check_invariants()

@@ -18,12 +18,15 @@ from typing import Any, cast
 from connserver.cluster.codec import decode
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Committed, Role
-from connserver.protocol.ids import GroupId
+from connserver.protocol.ids import GroupId, split_base_op
 from connserver.transport.chunks import MARK, Reassembler
 from gossip.archive_choice import StartupArchive
 from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Status, Write
 from gossip.consensus.records import DurableNode
+from gossip.consensus.replica import Replica
 from gossip.consensus.replica_state import ReplicaTiming
+from gossip.effects import Place
+from gossip.placement.placement import Placement, compute
 from gossip.workers.replication import GroupsChanged, Replication, SendToProcess
 from partition.serving import entry_encoding
 from tests.simulation.checkers import Violation
@@ -67,6 +70,8 @@ class WholeNode(Node):
     archive: StartupArchive = field(default_factory=StartupArchive)
     incarnation: int = 0
     """The last incarnation that the gossip process has stored."""
+    placement: Placement | None = None
+    """The placement that it has stored, if that has changed since the first start."""
 
 
 class WholeWorld(World):
@@ -150,18 +155,48 @@ class WholeWorld(World):
             now,
         )
         node.set = node.replication.host
-        placements = {int(group): placement for group, placement in self.placements.items()}
+        placements = dict(enumerate(self.placement_of(node).groups))
         node.replication.place(CLUSTER_ID, placements, KNOWN, now)
         node.statuses = {}
         node.gossip = Gossip(self, node, boot)
         node.tick_at = inf
         self.set_timer(node)
-        for group in self.placements:
-            seat = node.seats.setdefault(int(group), Seat(self, node, group))
-            node.workers[group] = cast(Any, seat)
-            seat.start_if_empty()
+        for group in placements:
+            self._start_worker(node, GroupId(group))
         assert node.gateway is not None
         node.gateway.start_if_empty()
+
+    def _start_worker(self, node: WholeNode, group: GroupId) -> None:
+        seat = node.seats.setdefault(int(group), Seat(self, node, group))
+        node.workers[group] = cast(Any, seat)
+        seat.start_if_empty()
+
+    def placement_of(self, node: WholeNode) -> Placement:
+        """Return the placement with which a node's gossip process starts."""
+        return node.placement or compute("simulated", CLUSTER_ID, tuple(self.nodes), self.settings.groups)
+
+    def place(self, node: WholeNode, place: Place) -> None:
+        """Start the log and the worker of a group that a split adds."""
+        added = [GroupId(group) for group in place.groups if group not in node.seats]
+        if not added:
+            return
+        for group in added:
+            if group not in self.placements:
+                self.placements[group] = place.groups[group]
+                self.judge.add_group(group)
+            self._start_worker(node, group)
+
+        def host(logs: Replication, now: float) -> None:
+            logs.place(place.cluster_id, place.groups, place.level, now)
+
+        self.after(0, lambda: self.with_replication(node, host))
+
+    def _follow_era(self, group: GroupId, replica: Replica) -> None:
+        """The log of a split's new group begins before the archive has the group."""
+        if group in self.archive.rows:
+            super()._follow_era(group, replica)
+        elif replica.era > self.checkers.eras[group][-1].era:
+            self.judge.era_begun(group, replica.era, replica.log, split_base_op(group))
 
     def kill(self, node: Node, why: str, workers: bool = True) -> None:
         assert isinstance(node, WholeNode)
@@ -266,5 +301,5 @@ class WholeWorld(World):
 
     def serves(self, node: Node, group: GroupId) -> bool:
         """Whether the worker of this group may execute on this node, as far as its gossip process knows."""
-        replica = node.set.replicas[group] if node.set is not None else None
+        replica = node.set.replicas.get(group) if node.set is not None else None
         return replica is not None and bool(replica.grant) and replica.status is Status.NORMAL
