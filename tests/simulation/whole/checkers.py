@@ -130,7 +130,7 @@ class WholeCheckers(Checkers):
                 self._only(("reply", image.oid - image.oid % BLOCK, key), folded.op, fields["body"])
             case "cs.session.event":
                 self._only(("event", image.oid - image.oid % BLOCK, fields["n"]), folded.op, fields["body"])
-            case "cs.room.event":
+            case "cs.room.event" if not unpack(fields["body"]).get("erased"):
                 self._only(("room", fields["room"], fields["seq"]), folded.op, fields["body"])
                 if fields["seq"] > 1 and ("room", fields["room"], fields["seq"] - 1) not in self._once:
                     self.violation(f"g{group} op {folded.op}: a room's seq {fields['seq']} leaves one out")

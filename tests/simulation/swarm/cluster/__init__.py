@@ -1,0 +1,1 @@
+"""The simulated cluster on which the swarm runs."""

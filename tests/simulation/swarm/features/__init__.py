@@ -1,0 +1,37 @@
+"""The features of the swarm. Their oracles run in this order, so the general and cheap ones come first."""
+
+from tests.simulation.swarm.features.books import Books
+from tests.simulation.swarm.features.community import Community
+from tests.simulation.swarm.features.faults import Disks, Network, Nodes
+from tests.simulation.swarm.features.guilds import Guilds
+from tests.simulation.swarm.features.handlers import Handlers
+from tests.simulation.swarm.features.live import Live
+from tests.simulation.swarm.features.operations import Operations
+from tests.simulation.swarm.features.payments import Payments
+from tests.simulation.swarm.features.promises import Promises
+from tests.simulation.swarm.features.realm import Realm
+from tests.simulation.swarm.features.rooms import Rooms
+from tests.simulation.swarm.features.sessions import Sessions
+from tests.simulation.swarm.features.trades import Trades
+from tests.simulation.swarm.features.undo import Undo
+from tests.simulation.swarm.features.updates import Updates
+
+FEATURES = (
+    Sessions,
+    Books,
+    Nodes,
+    Disks,
+    Network,
+    Handlers,
+    Trades,
+    Promises,
+    Payments,
+    Live,
+    Realm,
+    Operations,
+    Updates,
+    Community,
+    Rooms,
+    Guilds,
+    Undo,
+)

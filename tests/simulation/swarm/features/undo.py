@@ -1,0 +1,64 @@
+"""Operators undo players' actions, areas, and undos. The books must still balance."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import UTC, datetime
+from uuid import UUID
+
+from connserver.admin import changes
+from connserver.admin.undo.operations import prepare_undo, run_undo
+from connserver.admin.undo.plan import Plan
+from connserver.cluster.messages import Image
+from tests.simulation.swarm.cluster.environment import Patch
+from tests.simulation.swarm.cluster.history import History
+from tests.simulation.swarm.cluster.world import START
+from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.stored import HOLDERS, fields_of
+
+COUNTERS = ("minted", "forged")
+
+
+def _tickets_in(image: Image | None) -> Counter[str]:
+    if image is None or not image.data or image.kind not in HOLDERS:
+        return Counter()
+    return Counter(fields_of(image).get("tickets"))
+
+
+class Undo(Feature):
+    """`tickets` has those that an undo may have removed, which the other oracles then do not expect."""
+
+    def __init__(self, run) -> None:
+        super().__init__(run)
+        self.tickets: set[str] = set()
+
+    def patches(self) -> list[Patch]:
+        return History(self.world).patches() if self.has_steps else []
+
+    @action(1, blocks=True)
+    def user(self, turn: Turn) -> None:
+        plan = prepare_undo(self.admin, user=turn.player.name, since=self._since(turn), counters=COUNTERS)
+        undo = self._execute(plan)
+        if turn.dice % 3 == 0:
+            self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
+        changes.user_history(self.admin, turn.player.name, limit=5)
+
+    @action(0.2, blocks=True)
+    def area(self, turn: Turn) -> None:
+        """Restore the mine. It has no gold, which the restore of an area does not conserve."""
+        self._execute(prepare_undo(self.admin, area="all", map="mine", since=self._since(turn)))
+
+    def _since(self, turn: Turn) -> str:
+        return datetime.fromtimestamp(int(START + self.world.now) - turn.pick((0, 1, 3)), UTC).isoformat()
+
+    def _execute(self, plan: Plan) -> UUID:
+        for undone in plan.undone:
+            stamped = Counter[str]()
+            for change in undone:
+                stamped.update(_tickets_in(change.after))
+                stamped.subtract(_tickets_in(change.before))
+            self.tickets.update(+stamped)
+            self.world.note(f"UNDOING {[(change.called, change.kind) for change in undone]} {[*+stamped]}")
+        undo = run_undo(self.admin, plan=plan)
+        self.world.coverage["undone_actions"] += len(plan.undone)
+        return undo

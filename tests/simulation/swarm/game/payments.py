@@ -1,0 +1,47 @@
+"""Purchases and webhooks."""
+
+from typing import Any
+
+from connserver import Context, HttpRequest, Reply
+from connserver.parts import Product, Purchases
+from connserver.providers.google import GooglePlay
+
+from .ledger import Player, Vault, mint, plugin, stamp, transfer
+
+
+def deliver(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
+    stamp(me, f"{purchase['id']}.delivered")
+    mint(me, 100)
+
+
+def revoke(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
+    stamp(me, f"{purchase['id']}.revoked")
+    mint(me, -100)
+
+
+Purchases(
+    plugin,
+    "shop",
+    catalog={"gold": Product(goods={"gold": 100})},
+    stores=[GooglePlay("com.example.swarm")],
+    deliver=deliver,
+    on_refund=revoke,
+)
+
+
+@plugin.http(
+    "POST", "/pay", on=lambda request: request.json()["user"], key=lambda request: request.json()["key"]
+)
+def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
+    body = request.json()
+    stamp(me, body["key"])
+    mint(me, 30)
+    if not body["is_taxed"]:
+        return None
+    return ctx.call(ctx.objects.named(Vault, "taxes"), collect_tax, payer=me, key=body["key"])
+
+
+@plugin.internal(create=True)
+def collect_tax(ctx: Context, me: Vault, payer: Player, key: str) -> None:
+    stamp(me, f"{key}.taxed")
+    transfer(payer, me, 0)

@@ -1,0 +1,149 @@
+"""A table with stakes, a real-time arena, and a bot in a plain room."""
+
+from typing import Any, TypedDict
+
+from connserver import Context, Member, Object, Result, RoomObject, every, method, shared, transient
+from connserver.parts import RoomList
+
+from .ledger import (
+    SCHEMA,
+    Holder,
+    Item,
+    Player,
+    leave_to_vault,
+    new_item,
+    plugin,
+    stamp,
+    transfer,
+    verify_item,
+)
+
+tables = RoomList(plugin, "tables", by="mode")
+
+
+@plugin.room("table", members=(2, 3), by=["mode"], wait_s=0.4, schema=SCHEMA, search=["gold"])
+class Table(RoomObject, Holder):
+    mode: str = "calm"
+    gold: int = shared(0)
+    items: dict[str, Item] = shared({})
+    hands: dict[str, list[int]] = shared({}, owner=True)
+    notes: list[int] = shared([], roles=["moderator"])
+    ends: float = shared(0.0, deadline=True)
+
+    def on_join(self, ctx: Context, member: Member) -> None:
+        self.hands[member.key] = []
+
+    def on_watch(self, ctx: Context, member: Member) -> None:
+        pass
+
+    def on_lost(self, ctx: Context, member: Member) -> None:
+        self.notes.append(0)
+
+    def on_back(self, ctx: Context, member: Member) -> None:
+        self.notes.append(1)
+
+    def on_leave(self, ctx: Context, member: Member) -> None:
+        self.hands.pop(member.key, None)
+        ctx.call(self, self.pay_out, player=member.user, then=self.paid)
+
+    def on_start(self, ctx: Context) -> None:
+        tables.show(ctx, self, mode=self.mode)
+        if self.mode == "rush":
+            self.ends = ctx.now + 1.5
+            ctx.timer("end").set(self.finish, after_s=1.5)
+
+    def on_end(self, ctx: Context) -> None:
+        tables.hide(ctx, self)
+        leave_to_vault(ctx, self)
+
+    def pay_out(self, ctx: Context, player: Player) -> None:
+        transfer(self, player, 1)
+
+    def paid(self, ctx: Context, result: Result) -> None:
+        """Accept that the player may have been erased."""
+
+    def finish(self, ctx: Context) -> None:
+        ctx.room().close()
+
+    @method("table.stake")
+    def stake(self, ctx: Context, member: Member, player: Player, key: str, dice: int) -> None:
+        stamp(player, key)
+        transfer(player, self, dice)
+        self.hands.setdefault(member.key, []).append(dice)
+        ctx.room().send(staked=dice)
+        if dice % 11 == 0:
+            ctx.room().leave(member.user)
+
+    @method("table.show")
+    def show(self, ctx: Context, member: Member) -> dict[str, Any]:
+        hands = {key: hand for key, hand in self.hands.items() if key == member.key}
+        return {"shared": {"gold": self.gold, "items": self.items, "hands": hands}}
+
+
+class Point(TypedDict):
+    x: float
+    y: float
+
+
+@plugin.room("arena", members=(1, 8), send_hz=10)
+class Arena(RoomObject):
+    hits: int = shared(0)
+    ships: dict[str, Point] = shared({}, fast=True, rewind_s=0.5)
+    pawns: dict[str, Point] = shared({}, fast=True, at=("x", "y"))
+    fuel: dict[str, int] = transient({})
+    cargo: dict[str, Item] = transient({})
+
+    def on_create(self, ctx: Context) -> None:
+        self.pawns = {f"rock{number}": {"x": 3.0 * number, "y": 1.0} for number in range(20)}
+
+    def on_join(self, ctx: Context, member: Member) -> None:
+        self.ships[member.key] = {"x": 0.0, "y": 0.0}
+        self.pawns[member.key] = {"x": 0.0, "y": 0.0}
+        self.cargo[member.key] = new_item()
+        ctx.follow("pawns", member.key, 10)
+
+    def on_leave(self, ctx: Context, member: Member) -> None:
+        for entries in (self.ships, self.pawns, self.fuel, self.cargo):
+            entries.pop(member.key, None)
+
+    @method("arena.step", fast=True, step_hz=20)
+    def step(self, ctx: Context, member: Member, dice: int) -> None:
+        self.ships[member.key]["y"] += 0.5
+        self.fuel[member.key] = dice % 12
+
+    @method("arena.fire", fast=True, rate_hz=5)
+    def fire(self, ctx: Context, member: Member, dice: int) -> None:
+        verify_item(self.cargo[member.key])
+        self.hits += sum(ship["x"] > dice % 9 for ship in ctx.rewind("ships").values())
+        ctx.room().update(f"flash{dice % 3}", dice, at=(dice % 40, 0))
+        if dice % 4 == 0:
+            ctx.view((dice % 40, 0), 8)
+
+    @every(hz=10)
+    def tick(self, ctx: Context) -> None:
+        for key, fuel in self.fuel.items():
+            if fuel:
+                self.fuel[key] -= 1
+                self.ships[key]["x"] += 1.0
+                self.pawns[key]["x"] += 2.0
+
+    @method("arena.show")
+    def show(self, ctx: Context, member: Member) -> dict[str, Any]:
+        return {"shared": {"hits": self.hits, "ships": self.ships}}
+
+
+@plugin.method("rooms.summon")
+def summon(ctx: Context, me: Player, dice: int) -> None:
+    parrot = ctx.bot("parrot")
+    parrot.join("plaza", hears=repeat)
+    parrot.send("plaza", text="hello")
+    parrot.update("plaza", "perch", dice)
+    if dice % 4 == 0:
+        parrot.leave("plaza")
+    if dice % 4 == 1:
+        parrot.remove()
+
+
+@plugin.internal
+def repeat(ctx: Context, me: Object, room: str, fields: dict[str, Any]) -> None:
+    ctx.room(room).send(text=fields["text"])

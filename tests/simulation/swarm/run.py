@@ -1,0 +1,217 @@
+"""Executes a plan: plays its steps, ends the faults, audits the game, restarts it, and audits it again."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from operator import itemgetter
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, TypeVar
+
+from connserver.admin.client import Admin
+from connserver.admin.roles import OPERATOR, Operator
+from connserver.errors import ClusterError
+from tests.simulation.checkers import Violation
+from tests.simulation.swarm.cluster.environment import swarm_environment
+from tests.simulation.swarm.cluster.scripts import Script, Scripts
+from tests.simulation.swarm.cluster.world import SwarmWorld
+from tests.simulation.swarm.failures import Failure, require
+from tests.simulation.swarm.feature import Feature, Turn
+from tests.simulation.swarm.features import FEATURES
+from tests.simulation.swarm.features.undo import Undo
+from tests.simulation.swarm.plans import Plan, Step, draw_plan
+from tests.simulation.swarm.players import Player
+from tests.simulation.swarm.stored import Fields, Stored
+
+SETTLE_TIMEOUT_S = 20.0
+COMMAND_TIMEOUT_S = 60.0
+RUN_TIMEOUT_S = 150.0
+CHECK_INTERVAL_S = 0.13
+REPAIR_INTERVAL_S = 1.5
+REPORTED_CHECKS = 15
+
+FeatureT = TypeVar("FeatureT", bound=Feature)
+
+
+@dataclass
+class Outcome:
+    """`rule` and `error` describe the failure, and are empty if there was none."""
+
+    rule: str
+    error: str
+    counts: Counter[str]
+    simulated_s: float
+    trace_hash: str
+    lines: list[str]
+
+
+def plan_of(seed: int) -> Plan:
+    return draw_plan(seed, {feature.__name__: feature.rates() for feature in FEATURES})
+
+
+def run_plan(plan: Plan, *, trace: bool = False) -> Outcome:
+    rule = error = ""
+    with TemporaryDirectory(prefix="swarm-") as folder:
+        world = SwarmWorld(plan, Path(folder), has_history=Undo.is_in(plan.steps), trace=trace)
+        run = Run(world)
+        try:
+            run.execute()
+        except Failure as failure:
+            rule, error = failure.rule, str(failure)
+        except Violation as violation:
+            rule, error = re.sub(r"\d+", "N", str(violation))[:40], str(violation)
+        except Exception as crash:
+            rule = f"{type(crash).__name__} in {traceback.extract_tb(crash.__traceback__)[-1].name}"
+            error = f"{rule}\n{traceback.format_exc(-8)}"
+    return Outcome(rule, error, world.coverage, world.now, world.trace_hash, world.lines or [])
+
+
+class Run:
+    """What the features share. `erased` has the login names that an erasure was requested for."""
+
+    def __init__(self, world: SwarmWorld) -> None:
+        self.world = world
+        self.plan = world.plan
+        self.scripts = Scripts(world)
+        options = world.settings.options("", "n1", "")
+        self.admin = Admin(
+            options.config,
+            options.locations,
+            Operator("operator", OPERATOR),
+            lazy=True,
+            clock=self.scripts,
+            on_wait=world.note,
+        )
+        self.players: list[Player] = []
+        self.erased: set[str] = set()
+        self._commands: dict[Step, Script] = {}
+        self._features = {feature.__name__.lower(): feature(self) for feature in FEATURES}
+
+    def feature(self, kind: type[FeatureT]) -> FeatureT:
+        return self._features[kind.__name__.lower()]
+
+    def stored(self) -> Stored:
+        return Stored(self.world)
+
+    def remark(self, text: str) -> None:
+        """Add to the trace, but not to its hash, because the text can name a temporary folder."""
+        if self.world.lines is not None:
+            self.world.lines.append(f"{self.world.now:9.4f} {text}")
+
+    def call(self, player: Player, msg: str, **fields: Any) -> Fields:
+        """Make a request that must succeed, and wait for its reply."""
+        request = player.ask(msg, **fields)
+        self.scripts.wait(lambda: request is None or request.reply, SETTLE_TIMEOUT_S)
+        require(request and request.done, f"{msg} fails", player.user, request)
+        return request.reply
+
+    def execute(self) -> None:
+        patches = [patch for feature in self._features.values() for patch in feature.patches()]
+        with swarm_environment(self.world, self.scripts, patches):
+            for node in self.world.whole_nodes:
+                self.world.boot(node)
+            script = self.scripts.start(self._direct)
+            self.world.run_until(RUN_TIMEOUT_S, lambda: script.is_done)
+            require(script.is_done, "the run does not end")
+
+    def _direct(self) -> None:
+        self._wait_until_served("the cluster does not start")
+        self._log_in()
+        self._play()
+        self._wait_until_served("a group is not served")
+        self._audit()
+        self.world.note("RESTART")
+        self.world.crash_all()
+        self._wait_until_served("the cluster does not start again")
+        self._audit()
+
+    def _wait_until_served(self, rule: str) -> None:
+        world = self.world
+        is_served = self.scripts.wait(
+            lambda: len(world.primaries()) == len(world.placements), SETTLE_TIMEOUT_S, 0.05
+        )
+        require(is_served, rule, [(node.name, node.statuses) for node in world.whole_nodes])
+
+    def _log_in(self) -> None:
+        self.players += [Player(self.world, label) for label in ("ann", "bob", "cat", "dan")]
+        self.players += [Player(self.world, label, is_erasable=True) for label in ("eve", "fay")]
+        self.players.append(Player(self.world, "ann"))  # her second device
+        self.players[-1].user = "ann2"
+        are_online = self.scripts.wait(lambda: all(each.online for each in self.players), SETTLE_TIMEOUT_S)
+        require(are_online, "a player cannot log in", [player.refusal for player in self.players])
+        for feature in self._features.values():
+            if feature.has_steps:
+                feature.prepare()
+
+    def _play(self) -> None:
+        for number, step in enumerate(self.plan.steps):
+            self.world.after(step.at, partial(self._take, step, f"k{number}"))
+        self.scripts.sleep(max((step.at for step in self.plan.steps), default=0) + 0.2)
+        for feature in self._features.values():
+            feature.end_faults()
+        self.scripts.wait(lambda: not self._running_commands(), COMMAND_TIMEOUT_S, 0.05)
+        require(not self._running_commands(), "a command does not end", self._running_commands())
+
+    def _running_commands(self) -> list[Step]:
+        return [step for step, script in self._commands.items() if not script.is_done]
+
+    def _take(self, step: Step, key: str) -> None:
+        feature, name = step.action.split(".")
+        method = getattr(self._features[feature], name)
+        turn = Turn(self.players[step.player], key, step.dice)
+        self.world.note(f"STEP {step.action} {turn.player.user} {key} {step.dice}")
+        if method.blocks:
+            self._commands[step] = self.scripts.start(partial(self._command, step.action, method, turn))
+        else:
+            method(turn)
+
+    def _command(self, name: str, method: Callable[[Turn], None], turn: Turn) -> None:
+        try:
+            method(turn)
+        except ClusterError as error:
+            self.remark(f"FAILED {name} {turn.key}: {error}")
+            self.world.coverage[f"{name} failed"] += 1
+        else:
+            self.world.note(f"DONE {name} {turn.key}")
+            self.world.coverage[f"{name} ok"] += 1
+
+    def _audit(self) -> None:
+        stored = self._settle()
+        for feature in self._features.values():
+            feature.check(stored)
+
+    def _settle(self) -> Stored:
+        """Return the first state in which all features have settled."""
+        deadline = self.world.now + SETTLE_TIMEOUT_S
+        repair_at = 0.0
+        obstacles = []
+        while self.world.now < deadline:
+            if self.world.now >= repair_at:
+                for feature in self._features.values():
+                    with suppress(ClusterError):
+                        feature.repair()
+                repair_at = self.world.now + REPAIR_INTERVAL_S
+            self.scripts.sleep(CHECK_INTERVAL_S)
+            stored = self.stored()
+            obstacle = self._first_unsettled(stored)
+            if obstacle is None:
+                return stored
+            obstacles.append(obstacle)
+        # The parts keep polling, so the early oracles also fail now and then while a later one is stuck.
+        raise max(obstacles[-REPORTED_CHECKS:], key=itemgetter(0))[1]
+
+    def _first_unsettled(self, stored: Stored) -> tuple[int, BaseException] | None:
+        """Return the position of the first feature that has not settled, and its reason."""
+        for position, feature in enumerate(self._features.values()):
+            try:
+                feature.check_settled(stored)
+            except (Failure, Violation, ClusterError) as reason:
+                self.remark(f"WAITING {reason}")
+                return position, reason
+        return None
