@@ -34,7 +34,7 @@ def main() -> int:
     options = _parse_options()
     if sys.flags.hash_randomization:  # the server iterates over sets of strings
         return subprocess.call([sys.executable, *sys.argv], env={**os.environ, "PYTHONHASHSEED": "0"})
-    gc.set_threshold(50_000, 20, 20)
+    gc.set_threshold(50_000, 5, 5)
     with planted(options.mutation):
         if options.shrink:
             return _shrink(_read_plan(options.shrink), options.out)

@@ -108,13 +108,15 @@ class Archive:
             row.changed = order.round
         self.history[group] += [cause for cause in order.causes or () if cause[0] > row.archived_op]
         row.view, row.archived_op, row.round = order.view, order.op, order.round
-        self._enter_new_groups(row, images)
+        self._enter_new_groups(group, row, images)
         self._world.coverage["archived"] += 1
         self._world.judge.archived(group, order.op, self.newest(group))
         return None
 
-    def _enter_new_groups(self, row: Row, images: list[Image]) -> None:
+    def _enter_new_groups(self, group: int, row: Row, images: list[Image]) -> None:
         known = next((groups_in(image) for image in images if image.kind == GROUPS), self.groups)
+        if known.partitions(group) == self.groups.partitions(group):
+            return  # it has only learnt of another group's split, which may not be archived yet
         for new in range(len(self.groups), len(known)):
             begun = replace(row, era=SPLIT_ERA, view=0, archived_op=split_base_op(new))
             self.rows[new], self.history[new] = begun, []

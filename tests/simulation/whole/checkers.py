@@ -159,8 +159,8 @@ class WholeCheckers(Checkers):
             if split_groups := self._split_groups(group, folded.entries[at]):
                 folded.archived = kept(folded.archived, split_groups, group)
         folded.archived_op = op
-        if not are_equal(objects, folded.archived):
-            self.violation(f"g{group}: the archive at op {op} is not the committed state")
+        if differing := differences(objects, folded.archived):
+            self.violation(f"g{group}: the archive at op {op} is not the committed state: {differing}")
 
     def era_begun(self, group: GroupId, era: int, log: ReplicaLog, archived_op: int) -> int:
         """Let a group without a log continue from the archive."""
@@ -208,7 +208,7 @@ class WholeCheckers(Checkers):
             backup = worker._state.backup if worker is not None else None
             if backup is None:
                 continue
-            if not are_equal({image.oid: image for image in backup.store.images()}, folded.state):
+            if differences({image.oid: image for image in backup.store.images()}, folded.state):
                 self.violation(f"{node.name} g{group}: the worker's state is not that of op {folded.op}")
 
     def still_pending(self) -> str:
@@ -416,11 +416,11 @@ def apply(state: State, images: Iterable[Image]) -> None:
             state[image.oid] = image
 
 
-def are_equal(state: State, other: State) -> bool:
-    """Compare two states. Only objects with different bytes are unpacked."""
-    own = [image for oid, image in state.items() if other.get(oid) != image]
-    others = [image for oid, image in other.items() if state.get(oid) != image]
-    return comparable_objects(own) == comparable_objects(others)
+def differences(state: State, other: State) -> dict[int, tuple[Any, Any]]:
+    """Return both forms of the objects that differ. Only those with different bytes are unpacked."""
+    own = comparable_objects(image for oid, image in state.items() if other.get(oid) != image)
+    others = comparable_objects(image for oid, image in other.items() if state.get(oid) != image)
+    return {oid: (own.get(oid), others.get(oid)) for oid in own | others if own.get(oid) != others.get(oid)}
 
 
 def comparable_objects(images: Iterable[Image]) -> dict[int, tuple[str, int, Any]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import secrets
+import random
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -14,6 +14,7 @@ from connserver.errors import StorageError
 from connserver.runtime import process
 from gossip.consensus.replica_host import ReplicaHost
 from gossip.node import GossipNode
+from partition.archive.machine import ArchiveMachine
 from partition.features.dispatcher import Dispatcher
 from partition.process import worker_state
 from tests.simulation.swarm.cluster import plugins, threads
@@ -40,13 +41,14 @@ def swarm_environment(world: SwarmWorld, scripts: Scripts, more: Iterable[Patch]
         *threads.PATCHES,
         (processes, "WALL_S", START),
         (wires, "DELAY_S", (wires.DELAY_S[0], world.plan.latency_s)),
-        (secrets, "token_bytes", world.random.randbytes),
+        (random, "_urandom", world.random.randbytes),  # the source of `SystemRandom` and `secrets`
         (process, "send_status", Supervisors(world).on_status),
         (client, "_Connection", lambda config, locations: OperatorConnection(world, scripts)),
         (worker_state, "archived_group", _doubt_archive),
         # These take much of a run's time, and the other simulations check them.
         (GossipNode, "check_invariants", lambda node: None),
         (ReplicaHost, "check_invariants", lambda host: None),
+        (ArchiveMachine, "check_invariants", lambda machine: None),
         *more,
     ]
     with simulated_environment(world), ExitStack() as stack:

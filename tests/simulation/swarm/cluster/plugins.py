@@ -19,6 +19,7 @@ from unittest.mock import patch
 from connserver import system
 from connserver.config.plugin_manifest import Manifest, read_manifest
 from connserver.plugin.registry import Plugin
+from connserver.protocol.records import pack_record
 from partition import worker
 from partition.declared.plugin_table import PluginTable
 from partition.loading.assembly import assemble
@@ -96,7 +97,7 @@ def _declarations_of(table: PluginTable) -> Declarations:
 
 
 def _compare(old: Declarations, new: Declarations) -> Comparison:
-    return _once((old.packed(), new.packed()), lambda: compare(old, new))
+    return _once((pack_record(old), id(new)), lambda: (compare(old, new), new))[0]
 
 
 @contextmanager

@@ -10,12 +10,15 @@ from connserver.admin import changes
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.admin.undo.plan import Plan
 from connserver.cluster.messages import Image
+from connserver.errors import ClusterError
+from connserver.world.maps.chunks import read_changes
 from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.world import START
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.stored import HOLDERS, fields_of
 
+ATTEMPTS = 3
 COUNTERS = ("minted", "forged")
 
 
@@ -35,18 +38,32 @@ class Undo(Feature):
     def patches(self) -> list[Patch]:
         return History(self.world).patches() if self.has_steps else []
 
-    @action(1, blocks=True)
+    @action(0.7, blocks=True)
     def user(self, turn: Turn) -> None:
-        plan = prepare_undo(self.admin, user=turn.player.name, since=self._since(turn), counters=COUNTERS)
-        undo = self._execute(plan)
+        since = self._since(turn)
+        self.run.scripts.sleep(0.5)
+        for attempts_left in reversed(range(ATTEMPTS)):
+            try:
+                undo = self._execute(prepare_undo(self.admin, turn.player.name, since, counters=COUNTERS))
+                break
+            except ClusterError as error:
+                if not attempts_left or "run the command again" not in str(error):
+                    raise
         if turn.dice % 3 == 0:
             self._execute(prepare_undo(self.admin, action=str(undo), counters=COUNTERS))
         changes.user_history(self.admin, turn.player.name, limit=5)
 
-    @action(0.2, blocks=True)
+    @action(0.3, blocks=True)
     def area(self, turn: Turn) -> None:
         """Restore the mine. It has no gold, which the restore of an area does not conserve."""
-        self._execute(prepare_undo(self.admin, area="all", map="mine", since=self._since(turn)))
+        since = self._since(turn)
+        self.run.scripts.wait(self._is_dug, 2, every_s=0.3)
+        self._execute(prepare_undo(self.admin, area="all", map="mine", since=since))
+
+    def _is_dug(self) -> bool:
+        return any(
+            "floor" in read_changes(chunk["changes"]) for chunk in self.run.stored().all("realm-chunk")
+        )
 
     def _since(self, turn: Turn) -> str:
         return datetime.fromtimestamp(int(START + self.world.now) - turn.pick((0, 1, 3)), UTC).isoformat()

@@ -1,0 +1,53 @@
+"""Bugs that the swarm must detect. `recorded/NAME.json` is a short plan that shows each."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import Any, NamedTuple
+from unittest.mock import patch
+
+from connserver.admin.plugins import change
+from partition.declared.plugin_table import PluginTable
+from partition.features.background.jobs import Jobs
+from partition.features.scheduling.rewrites import Rewrites
+from partition.objects.store import Store
+from partition.versions.compatibility.pending_work import WorkScan
+
+RECORDED = Path(__file__).with_name("recorded")
+
+_problems_of_results = WorkScan._problems_of_results
+
+
+class Mutation(NamedTuple):
+    """`symptom` is part of the failure's message."""
+
+    patch: tuple[Any, str, Any]
+    symptom: str
+
+
+def _refuse_all_unreadable(table: PluginTable, store: Store, running: object = None) -> None:
+    table.refuse_schemas(dict(store.schemas()))
+
+
+def _try_every_then(scan: WorkScan, record: dict[str, Any]) -> Iterator[str]:
+    for name in scan._of_results:
+        yield from _problems_of_results(scan, {**record, "awaited_by": name})
+
+
+MUTATIONS = {
+    "rollback_rewrites_nothing": Mutation((Rewrites, "_count", lambda _: 0), "a declared update is refused"),
+    "unreadable_object_stops_worker": Mutation(
+        (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"
+    ),
+    "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "incident"),
+    "results_matched_by_shape": Mutation(
+        (WorkScan, "_problems_of_results", _try_every_then), "a declared update is refused"
+    ),
+    "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
+}
+
+
+def planted(name: str | None) -> AbstractContextManager[object]:
+    return patch.object(*MUTATIONS[name].patch) if name else nullcontext()
