@@ -26,6 +26,7 @@ from gossip.settings.rollout import absence
 from gossip.workers.worker_processes import worker_name
 
 STEPS = 4
+WITHOUT_LOG: Final = FORMING | {"recovering"}
 ARCHIVE_PROBLEMS: Final[tuple[ArchiveStateName, ...]] = ("down", "foreign", "lagging")
 """Storage states in which a split would leave the new group's players waiting for PostgreSQL."""
 
@@ -72,13 +73,16 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     text = f"loading group {new}: {len(live) - len(loading)} of {len(replicas)} workers are ready"
     logs = {name: row for name in live if (row := _position(cluster, name, new))}
     has_log = 2 * sum(row.status in ABLE and row.era >= SPLIT_ERA for row in logs.values()) > len(replicas)
-    if not has_log and (absent := [name for name in replicas if name not in live]):
+    if not has_log:
+        absent = [name for name in replicas if name not in live]
         if listed := [name for name in absent if name in cluster.states]:
             return Step(_record(groups, 2, text, absence(cluster, listed[0])))
-        is_unformed = all(row.status in FORMING and row.era < SPLIT_ERA for row in logs.values())
-        # A first start needs all replicas, and a removed node never answers. While the old group serves these
-        # partitions, the new one has no data that a majority could lose.
-        if is_unformed and 2 * len(logs) > len(replicas) and source.state == READY:
+        # A first start needs all replicas to be blank. But a removed node never answers, and a node whose
+        # write-ahead log was ever damaged takes every group that it has no record of for lost.
+        is_stuck = bool(absent) or any(row.status == "recovering" for row in logs.values())
+        is_unformed = all(row.status in WITHOUT_LOG and row.era < SPLIT_ERA for row in logs.values())
+        # While the old group serves these partitions, the new one has no data that a majority could lose.
+        if is_stuck and is_unformed and 2 * len(logs) > len(replicas) and source.state == READY:
             first = next(iter(logs))
             return Step(_record(groups, 2, text), StartLog(new, logs[first].view), node=first)
     if loading or not has_log:

@@ -8,6 +8,7 @@ from connserver.cluster.admin_api.status import UPGRADE_STEPS
 from connserver.cluster.messages import OperationRecord
 from connserver.config.shared import nodes_in
 from gossip.alerts.registry import AFTER_S
+from gossip.consensus.records import DamagedLog
 from tests.unit.gossip.operations_mesh import NODES, OperationsMesh, idle_mesh, settings
 
 HALVES = [0, 32_768]
@@ -70,6 +71,17 @@ def test_a_split_finishes_if_a_node_is_lost_for_good(step: int) -> None:
     mesh.start_machine("n4")
     mesh.until(lambda: mesh.firsts and mesh.is_idle)
     assert placement(mesh) == [{"n1", "n2", "n4"}] * 2
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("victim", ["n1", "n3"])
+def test_a_split_finishes_on_a_node_whose_log_was_once_damaged(victim: str) -> None:
+    mesh = idle_mesh()
+    mesh.hosts[victim].disk.records.append(DamagedLog(""))
+    mesh.crash(victim)
+    mesh.until(lambda: len(mesh.running) == len(NODES) and mesh.is_idle)
+    mesh.reserved = HALVES
+    mesh.until(lambda: mesh.firsts == HALVES and mesh.is_idle)
 
 
 def test_waiting_workers_are_no_storage_problem_and_the_split_waits_for_the_archive() -> None:
