@@ -41,7 +41,7 @@ MUTATIONS = {
     "unreadable_object_stops_worker": Mutation(
         (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"
     ),
-    "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "incident"),
+    "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "PluginLoadError"),
     "results_matched_by_shape": Mutation(
         (WorkScan, "_problems_of_results", _try_every_then), "a declared update is refused"
     ),

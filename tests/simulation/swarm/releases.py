@@ -40,6 +40,10 @@ def lineage(version: str) -> list[str]:
     return [*lineage(RELEASES[version].parent), version] if version else []
 
 
+def edits_of(version: str) -> tuple[str, ...]:
+    return tuple(edit for each in lineage(version) for edit in RELEASES[each].edits)
+
+
 def successors(version: str) -> list[str]:
     """Return the next versions from which a rollback is possible."""
     return [name for name, release in RELEASES.items() if release.parent == version and name != ONE_WAY]
@@ -48,13 +52,12 @@ def successors(version: str) -> list[str]:
 @cache
 def folder_of(version: str) -> Path:
     """Write a version of the game into a temporary folder."""
-    edits = tuple(edit for each in lineage(version) for edit in RELEASES[each].edits)
     manifest = f'name = "{PLUGIN}"\nversion = "{version}"\nlanguage = "python"\nentry = "main.py"\n'
 
     def write(folder: Path) -> None:
         for source in GAME.glob("*.py"):
             shutil.copy(source, folder)
-        (folder / "release.py").write_text(f"VERSION = {version!r}\nEDITS = {edits!r}\n")
+        (folder / "release.py").write_text(f"VERSION = {version!r}\nEDITS = {edits_of(version)!r}\n")
         (folder / "plugin.toml").write_text(manifest)
 
     return shared.once(f"swarm-{version.replace('.', '-')}", write)

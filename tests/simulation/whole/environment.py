@@ -155,6 +155,11 @@ def version_manager_of(config: ClusterConfig, node_dir: Path, group: int) -> Ver
     return VersionManager(group, config.groups, SharedPlugins(StagingFolder(node_dir), {}), configured)
 
 
+def _ignore_signal(loop: object, callback: object) -> Callable[[], None]:
+    """Let ^C end the simulator, and not one of its workers."""
+    return lambda: None
+
+
 def _now(read: Callable[[Process], float], otherwise: Callable[[], float]) -> Callable[[], float]:
     def clock() -> float:
         process = Process.current
@@ -217,6 +222,8 @@ def simulated_environment(world: WholeWorld) -> Iterator[None]:
         (half_done, "exit_process", exit_process),
         (sockets, "context", context),
         (system, "HAS_UNIX_SOCKETS", True),
+        (system, "on_interrupt", _ignore_signal),
+        (system, "on_stop_request", _ignore_signal),
         (gossip_link, "Pipe", SimulatedPipe),
         (running, "_map", lambda path, flags: pages.setdefault(path, Page(4096))),
         (promotion, "random", SimpleNamespace(Random=fresh_random)),

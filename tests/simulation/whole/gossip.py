@@ -217,5 +217,8 @@ class Logs:
         return refusal
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
-        """No operator runs `recover` here."""
-        raise AssertionError
+        """Start the log of a split's new group. No operator runs `recover` here."""
+        assert group not in self._world.archive.rows
+        refusal = self._replication.begin_era(group, base, above, self._world.clock(self._node))
+        self._world.after(0, lambda: self._world.with_replication(self._node, lambda logs, now: None))
+        return refusal

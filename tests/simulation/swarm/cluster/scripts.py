@@ -96,6 +96,8 @@ class Scripts:
         return bool(condition())
 
     def cancel_all(self) -> None:
+        if self._current is not None and not self._current.is_done:
+            return  # ^C has arrived while that script was running, so no other can run
         for script in self._all:
             self._current = script
             self.process.run(script.cancel)

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 from connserver.admin import changes
+from connserver.admin.plugins.change import running_plugins
 from connserver.admin.undo.operations import prepare_undo, run_undo
 from connserver.admin.undo.plan import Plan
 from connserver.cluster.messages import Image
@@ -16,6 +17,7 @@ from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.world import START
 from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.releases import edits_of
 from tests.simulation.swarm.stored import HOLDERS, fields_of
 
 ATTEMPTS = 3
@@ -58,7 +60,9 @@ class Undo(Feature):
         """Restore the mine. It has no gold, which the restore of an area does not conserve."""
         since = self._since(turn)
         self.run.scripts.wait(self._is_dug, 2, every_s=0.3)
-        self._execute(prepare_undo(self.admin, area="all", map="mine", since=since))
+        (plugin,) = running_plugins(self.admin, [0])
+        name = "quarry" if "names" in edits_of(plugin.version) else "mine"
+        self._execute(prepare_undo(self.admin, area="all", map=name, since=since))
 
     def _is_dug(self) -> bool:
         return any(
