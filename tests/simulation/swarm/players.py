@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 from connserver.auth.player_keys import player_of
-from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.ids import even_groups, format_oid, named_id
 from connserver.protocol.shared_changes import apply
 from tests.failures.border_crowd import Carrier
 from tests.simulation.swarm.failures import require
@@ -20,14 +21,24 @@ RETRY_DELAY_S = (0.1, 0.4)
 MALFORMED = ("bad_message", "bad_argument", "unknown_method")
 
 
+def spread_keys(amount: int) -> list[str]:
+    """Return a device key for each of `amount` ranges of partitions, so that all groups have players."""
+    ranges = even_groups(amount)
+    candidates = (f"key-{number:_<43}" for number in count())
+    return [
+        next(key for key in candidates if ranges.of(named_id("user", player_of(key))) == wanted)
+        for wanted in ranges
+    ]
+
+
 class Player(Bot):
     """`user` is a short name for the trace, and `name` the login name.
 
     `mirrors` has the shared fields of each room and game state, and under "" those of the user.
     """
 
-    def __init__(self, world: WholeWorld, label: str, *, is_erasable: bool = False) -> None:
-        self.key = f"key-{label:_<43}"
+    def __init__(self, world: WholeWorld, label: str, key: str, *, is_erasable: bool = False) -> None:
+        self.key = key
         self.name = player_of(self.key)
         self.oid = named_id("user", self.name)
         self.ref = format_oid(self.oid)

@@ -26,7 +26,7 @@ from tests.simulation.swarm.feature import Feature, Turn
 from tests.simulation.swarm.features import FEATURES
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.plans import Plan, Step, draw_plan
-from tests.simulation.swarm.players import Player
+from tests.simulation.swarm.players import Player, spread_keys
 from tests.simulation.swarm.stored import Fields, Stored
 
 SETTLE_TIMEOUT_S = 20.0
@@ -139,10 +139,16 @@ class Run:
         require(is_served, rule, [(node.name, node.statuses) for node in world.whole_nodes])
 
     def _log_in(self) -> None:
-        self.players += [Player(self.world, label) for label in ("ann", "bob", "cat", "dan")]
-        self.players += [Player(self.world, label, is_erasable=True) for label in ("eve", "fay")]
-        self.players.append(Player(self.world, "ann"))  # her second device
-        self.players[-1].user = "ann2"
+        keys = spread_keys(6)
+        self.players += [
+            Player(self.world, "ann", keys[0]),
+            Player(self.world, "bob", keys[5]),
+            Player(self.world, "cat", keys[2]),
+            Player(self.world, "dan", keys[3]),
+            Player(self.world, "eve", keys[1], is_erasable=True),
+            Player(self.world, "fay", keys[4], is_erasable=True),
+            Player(self.world, "ann2", keys[0]),  # her second device
+        ]
         are_online = self.scripts.wait(lambda: all(each.online for each in self.players), SETTLE_TIMEOUT_S)
         require(are_online, "a player cannot log in", [player.refusal for player in self.players])
         for feature in self._features.values():

@@ -54,7 +54,7 @@ def ask(ctx: Context, me: Player, to: Ref[Holder], key: str, dice: int) -> None:
 
 @plugin.internal
 def report(ctx: Context, me: Holder) -> dict[str, str]:
-    return {"level": "high"}
+    return {"mood": "calm"}
 
 
 @plugin.internal
