@@ -12,6 +12,7 @@ from connserver.protocol.records import record_reader
 from partition.archive.in_flight import KINDS, InFlight, caller_of
 from partition.features.background.jobs import JobState
 from partition.features.scheduling.rewrites import CALLED as REWRITE
+from partition.features.scheduling.sweeps import StoredSweep
 from partition.features.sessions.erasures import Erasure
 from partition.features.undo.links import Conflict, Path
 from partition.features.undo.reversal import MergeRules, other_differences, reversed_in, with_timers
@@ -65,13 +66,14 @@ def erasing_actions(history: _Snapshot) -> set[UUID]:
 
 
 def unfinished_actions(history: _Snapshot, parked: Iterable[int]) -> set[UUID]:
-    """Return the actions with a job, or with a call or write-back that has yet to run.
+    """Return the actions with a job or a `ctx.each`, or with a call or write-back that has yet to run.
 
     `parked` holds the ids of the parked calls.
     """
-    images = history.all_images((*KINDS, JobState.KIND))
+    images = history.all_images((*KINDS, JobState.KIND, StoredSweep.KIND))
     callers = [_awaiting(history, oid) for oid in parked]
     callers += (job.caller for job in records_in(images, JobState))
+    callers += (sweep.caller for sweep in records_in(images, StoredSweep))
     callers += (
         _awaiting(history, operation.continuation) if isinstance(operation, Return) else caller_of(operation)
         for operation in InFlight(images, history.groups).operations
