@@ -122,14 +122,14 @@ class Scan:
         counts[kind.schema] += self._count(USER) if name == self._table.user_kind else 0
         forms = self._table.former_forms.get(kind.plugin)
         return KindScan(
-            kind,
-            self._old.kinds[name],
-            self._new.kinds[name],
-            differences,
-            counts,
-            forms,
-            self._findings,
-            self._standards(kind.plugin),
+            kind=kind,
+            old=self._old.kinds[name],
+            new=self._new.kinds[name],
+            differences=differences,
+            counts=counts,
+            forms=forms,
+            findings=self._findings,
+            standards=self._standards(kind.plugin),
         )
 
     def _standards(self, plugin: str) -> Standards:
