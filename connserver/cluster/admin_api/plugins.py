@@ -207,7 +207,7 @@ class PluginChanged(PluginPlan, kw_only=True):
 class ChangePlugin(Request[PluginChanged]):
     """Attach, detach, reload or roll back a plugin in one group.
 
-    "announce" gives the running version the type migrations of the version in `code`, or else of the previous
+    "announce" gives the running version the migrations of the version in `code`, or else of the previous
     one. It can be repeated, keeps the revision, and needs `FeatureLevel.UPDATES`.
     """
 

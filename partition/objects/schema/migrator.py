@@ -65,7 +65,7 @@ class Migrator:
 
     def _prepare_for_storing(self, fields: RawFields) -> None:
         kind = self._kind
-        # The migrations saw the defaults of the transient fields. Those that they return are not stored data.
+        # A migration can return the default of a transient field, which must not become stored data.
         for name in kind.transients:
             if name in fields and fields[name] == kind.fields[name].default:
                 del fields[name]
