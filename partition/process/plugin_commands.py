@@ -42,7 +42,6 @@ from partition.versions.compatibility.values import GroupValues
 from partition.versions.live_scan import LiveScan
 from partition.versions.loading import LoadedPlugins
 from partition.versions.planning import PlannedChange, PluginChange
-from partition.versions.plugin_set import PluginSet
 from partition.versions.version_manager import VersionManager
 
 PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, PreloadPluginChange, ChangePlugin)
@@ -154,17 +153,16 @@ class PluginCommands:
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
         self._expire_check()  # of its time as the primary, which would keep the old version in memory
-        plugin_set, code = self._versions.stored_plugin_set(store)
-        self._start(self._load(plugin_set, code))
+        self._start(self._load(self._versions.deferred_load(store)))
 
     def _start(self, work: Coroutine[object, object, None]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _load(self, plugin_set: PluginSet | None, code: dict[str, bytes]) -> None:
+    async def _load(self, load: Callable[[], None]) -> None:
         try:
-            await asyncio.to_thread(self._versions.load, plugin_set, code)
+            await asyncio.to_thread(load)
         except PluginLoadError as error:
             log.error("plugin.refused", error=str(error))
             self._refused(str(error))

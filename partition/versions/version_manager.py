@@ -211,12 +211,29 @@ class VersionManager:
                 self.problem = str(error)
                 raise
 
-    def load(self, plugin_set: PluginSet | None, code: Mapping[str, bytes]) -> None:
+    def deferred_load(self, store: Store) -> Callable[[], None]:
+        """Return a `load` of the stored plugin set for a thread. It does nothing once a newer set is known.
+
+        A worker that replays several changes starts a thread for each. They can get the lock in any order,
+        and even after a promotion has loaded the last set.
+        """
+        image = self._last_image = self._plugin_set_image(store)
+        plugin_set, code = self.stored_plugin_set(store)
+        return lambda: self.load(plugin_set, code, is_outdated=lambda: self._last_image != image)
+
+    def load(
+        self,
+        plugin_set: PluginSet | None,
+        code: Mapping[str, bytes],
+        is_outdated: Callable[[], bool] = lambda: False,
+    ) -> None:
         """Make this plugin set `current`, or the plugins of cluster.toml if it is None.
 
         On failure, sets `problem` and raises PluginLoadError. Blocks: call it in a thread.
         """
         with self._lock:
+            if is_outdated():
+                return
             self._requested = plugin_set
             try:
                 if plugin_set is None:

@@ -385,6 +385,19 @@ def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_pa
     assert backup.describe_plugins()[0]["state"] == "attached"
 
 
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_a_late_thread_does_not_load_a_replaced_plugin_set(world: World, tmp_path: Path, is_promoted: bool) -> None:
+    backup = new_version_manager(world.config, tmp_path / "n2", 0)
+    load_late = backup.deferred_load(world.store)
+    world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1"))
+    if is_promoted:
+        backup.load_from(world.store)
+    else:
+        backup.deferred_load(world.store)()
+    load_late()
+    assert backup.current.table.plugins == {"pets": "1.1"}
+
+
 @pytest.mark.slow
 def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp_path: Path) -> None:
     needed = tmp_path / "needed"
