@@ -8,7 +8,6 @@ from uuid import UUID
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups
-from connserver.protocol.records import record_reader
 from partition.archive.in_flight import KINDS, InFlight, caller_of
 from partition.features.background.jobs import JobState
 from partition.features.scheduling.rewrites import CALLED as REWRITE
@@ -26,8 +25,7 @@ from partition.features.undo.steps import (
 from partition.features.undo.tiles import reversed_tiles
 from partition.kernel.calls import Continuation
 from partition.kernel.system_objects import records_in
-from partition.messages.callers import Caller
-from partition.messages.operations import Return, Reversal
+from partition.messages.operations import Reversal
 
 __all__ = [
     "REWRITE",
@@ -48,15 +46,12 @@ __all__ = [
     "without_zone",
 ]
 
-_read_continuation = record_reader(Continuation)
-
 
 class _Snapshot(Protocol):
     """A consistent snapshot of the archive."""
 
     groups: Groups
 
-    def image(self, oid: int) -> Image | None: ...
     def all_images(self, kinds: Iterable[str]) -> list[Image]: ...
 
 
@@ -65,25 +60,11 @@ def erasing_actions(history: _Snapshot) -> set[UUID]:
     return {UUID(bytes=erasure.action) for erasure in records_in(history.all_images([Erasure.KIND]), Erasure)}
 
 
-def unfinished_actions(history: _Snapshot, parked: Iterable[int]) -> set[UUID]:
-    """Return the actions with a job or a `ctx.each`, or with a call or write-back that has yet to run.
-
-    `parked` holds the ids of the parked calls.
-    """
-    images = history.all_images((*KINDS, JobState.KIND, StoredSweep.KIND))
-    callers = [_awaiting(history, oid) for oid in parked]
+def unfinished_actions(history: _Snapshot) -> set[UUID]:
+    """Return the actions with a job or a `ctx.each`, or with a call, `then` or write-back still to run."""
+    images = history.all_images((*KINDS, Continuation.KIND, JobState.KIND, StoredSweep.KIND))
+    callers = [caller_of(operation) for operation in InFlight(images, history.groups).operations]
+    callers += (continuation.caller for continuation in records_in(images, Continuation))
     callers += (job.caller for job in records_in(images, JobState))
     callers += (sweep.caller for sweep in records_in(images, StoredSweep))
-    callers += (
-        _awaiting(history, operation.continuation) if isinstance(operation, Return) else caller_of(operation)
-        for operation in InFlight(images, history.groups).operations
-    )
     return {UUID(bytes=caller.action) for caller in callers if caller is not None and caller.action}
-
-
-def _awaiting(history: _Snapshot, continuation: int) -> Caller | None:
-    """Return the caller of the call whose result a stored continuation waits for."""
-    image = history.image(continuation)
-    if image is None or image.data is None or image.kind != Continuation.KIND:
-        return None
-    return _read_continuation(image.data).caller

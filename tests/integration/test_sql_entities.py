@@ -65,7 +65,7 @@ class Audit:
         if self.count("world.cs_in_flight WHERE method IS NOT NULL"):
             self.calls += 1
             with reading(self.dsn) as history:
-                self.overlooked_by_undo += not unfinished_actions(history, ())
+                self.overlooked_by_undo += not unfinished_actions(history)
 
     def count(self, rows: str) -> int:
         return self.connection.execute(f"SELECT count(*) FROM {rows}").fetchall()[0][0]

@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import Final
 from uuid import UUID
 
-from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.history.change import Change
 from connserver.admin.history.consequences import Consequences, find_consequences
@@ -21,7 +20,7 @@ from connserver.admin.undo.plan import Options, Plan, plan_undo
 from connserver.admin.undo.ties import Ties
 from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, UndoState
 from connserver.errors import ClusterError
-from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.ids import named_id
 from connserver.util.quantities import counted
 from partition.interface.objects import TIMER
 from partition.interface.undo import undone_actions, unfinished_actions
@@ -83,7 +82,6 @@ class Selection:
         self._history = history
         self._options = options
         undos = list_undos(admin)
-        self._parked_calls = [parse_oid(call.call) for call in list_parked_calls(admin).calls]
         self.undone = _undone_actions(undos)
         self.undos = frozenset(UUID(bytes=undo.action) for undo in undos)
         self.ignored = self.undone.keys() | self.undos
@@ -99,7 +97,7 @@ class Selection:
         )
         selected = chosen | (found.roots.keys() - ignored)
         changes = history.lineage.attributed(history.changes_by(selected, others))
-        unfinished = unfinished_actions(history, self._parked_calls)
+        unfinished = unfinished_actions(history)
         payments = find_payments(history, changes, self.undone)
         ties = Ties(history, changes, chosen, found, self._options)
         plan = ties.plan(
