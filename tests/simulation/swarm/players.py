@@ -78,9 +78,13 @@ class Player(Bot):
         self.drop()
 
     def _is_joining_or_leaving(self, room: str) -> bool:
+        return room.partition(":")[0] in self._changing_kinds()
+
+    def _changing_kinds(self) -> set[str]:
+        """Return the kinds of the rooms with an open join or leave."""
         messages = [request.message for request in self.open.values()]
         rooms = [each["room"] for each in messages if each["msg"] in ("room.join", "room.leave")]
-        return any(each.partition(":")[0] == room.partition(":")[0] for each in rooms)
+        return {room.partition(":")[0] for room in rooms}
 
     def _forget(self, room: str) -> None:
         self.mirrors.pop(room, None)
@@ -98,6 +102,7 @@ class Player(Bot):
         self.avatar = Carrier(None, (), self._send_input)
         self.is_in_realm = False
         self._inputs: dict[str, int] = {}
+        self._repeating_kinds: set[str] = set()
         self._times: dict[str, float] = {}
         self._continuations: dict[int, Callable[[Fields], object]] = {}
 
@@ -117,6 +122,7 @@ class Player(Bot):
             message = {**message, "user": self.name, "token": self.key}
         elif message["msg"] == "session.resume":
             message["rooms"] = [{"room": room, "seq": seq} for room, seq in self.last_seqs.items()]
+            self._repeating_kinds = self._changing_kinds()
         self.world.note(f"{self.user} > {message}")
         super()._send(message)
 
@@ -168,6 +174,8 @@ class Player(Bot):
                 self.last_seqs[room] = event["seq"]
             case "room.message":
                 last = self.last_seqs.get(room, event["seq"] - 1)
+                if event["seq"] <= last and room.partition(":")[0] in self._repeating_kinds:
+                    return  # a resume that crosses a join replays the whole membership
                 require(event["seq"] == last + 1, "room events are out of order", self.user, last, event)
                 self.last_seqs[room] = event["seq"]
             case "room.shared" if room.startswith(REALM):

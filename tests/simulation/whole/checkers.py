@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from connserver.cluster.messages import Entry, Image, OutboxAck, OutboxBatch, Outputs, Role
+from connserver.limits import ROOM_HISTORY
 from connserver.protocol.ids import GroupId, Groups, even_groups, named_id
 from connserver.protocol.model import unpack
 from gossip.consensus.replica_log import ReplicaLog
@@ -66,6 +67,7 @@ class WholeCheckers(Checkers):
         self._whole = world
         self.folded = {int(group): CommittedState() for group in world.placements}
         self._once: dict[tuple[Any, ...], tuple[int, Any]] = {}
+        self._histories: dict[int, int] = {}
 
     def add_group(self, group: GroupId) -> None:
         """Follow the log of a group that a split will create."""
@@ -131,6 +133,7 @@ class WholeCheckers(Checkers):
             case "cs.session.event":
                 self._only(("event", image.oid - image.oid % BLOCK, fields["n"]), folded.op, fields["body"])
             case "cs.room.event" if not unpack(fields["body"]).get("erased"):
+                self._follow_history(fields["room"], image.oid // ROOM_HISTORY)
                 self._only(("room", fields["room"], fields["seq"]), folded.op, fields["body"])
                 if fields["seq"] > 1 and ("room", fields["room"], fields["seq"] - 1) not in self._once:
                     self.violation(f"g{group} op {folded.op}: a room's seq {fields['seq']} leaves one out")
@@ -142,6 +145,12 @@ class WholeCheckers(Checkers):
                 ):
                     self.violation(f"g{group} op {folded.op}: cursor {fields} after {folded.had}")
                 folded.had[fields["source"]] = fields["number"]
+
+    def _follow_history(self, room: int, block: int) -> None:
+        """Forget the events of an ended room. Its namesake counts from 1, in another block of IDs."""
+        if self._histories.get(room, block) != block:
+            self._once = {key: known for key, known in self._once.items() if key[:2] != ("room", room)}
+        self._histories[room] = block
 
     def _only(self, key: tuple[Any, ...], op: int, body: Any) -> None:
         """Check that a reply or event is identical whenever it is sent again."""
