@@ -276,6 +276,8 @@ PARKED_BYTES = 32 << 20
 """That limit for all users of a group together, and again for the work that no user has caused."""
 PARKED_RESERVE_BYTES = 16 << 10
 """Failed work that is kept for each user and method even when PARKED_BYTES is used up."""
+PARKED_EACH_BYTES = 1 << 20
+"""Failed runs of one method in one group at which `ctx.each` pauses: about 1,400 with small arguments."""
 DISCARDED_PER_METHOD = 1_000
 """Discarded work of one method that a group lists. The user with the most then loses the oldest entry."""
 UNFINISHED_ROOMS = 4_096

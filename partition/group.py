@@ -123,6 +123,7 @@ class Group:
         self.timer_runs, self.user_hooks, self.stops = core.timer_runs, core.user_hooks, core.stops
         self.states = core.states
         self.recall = Recall(core)
+        self._avatar_deletions = core.avatar_deletions
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.jobs = Jobs(core, background)
@@ -209,7 +210,7 @@ class Group:
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
-            self.secrets, self.worlds, self.jobs, self.searches,
+            self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()

@@ -48,7 +48,7 @@ class ParkedCalls(AdminRecord, omit_defaults=True):
 
 
 class RetriedCall(AdminRecord):
-    """A call that is no longer parked. `done` is false for a job or transaction, which is only queued."""
+    """A call that is no longer parked. `done` is false for work that is only queued, such as a job."""
 
     call: str
     done: bool = True
@@ -108,7 +108,8 @@ def retry_call(admin: Admin, call: Name) -> RetriedCall:
     before = find()
     admin.call(RetryCall(group=group, oid=oid))
     if (parked := find()) is None:
-        return RetriedCall(oid, done=before is None or not (before.job or before.borrows))
+        is_queued = before is not None and (before.borrows or before.kind == "deletion" or bool(before.job))
+        return RetriedCall(oid, done=not is_queued)
     if not parked.incident:
         raise ClusterError(f"the call is still parked: {parked.reason}")
     raise ClusterError(

@@ -369,10 +369,11 @@ class Context(ABC):
         """Call an internal method once on every object of a kind, across all partitions.
 
         The job runs in the background, can take a long time, and survives process failures. Objects created
-        while it runs may be missed, and a failure on one object does not stop it.
+        while it runs may be missed. A run that fails is [parked](handlers.md#failures-in-ctxeach), and the
+        job goes on, unless very many have failed.
 
-        `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`. Without
-        `then`, the runs that fail are [parked](handlers.md).
+        `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`. The latter
+        includes refusals. `then` does not wait for parked runs.
         """
 
     def _find_failed_calls(
@@ -717,8 +718,9 @@ class Timer(ABC):
         now, unless `after_s` or `at` is given. The shortest period is 0.1 seconds. After an outage, or after
         it was parked, it runs once however many periods it has missed, and keeps its rhythm.
 
-        The method can borrow objects, like the target of a `ctx.call`. If one no longer exists, the timer
-        ends with an incident, even if it repeats.
+        The method can borrow objects, like the target of a `ctx.call`. If one no longer exists, a parameter
+        such as `Village | None` gets None, also in all later runs. Otherwise the timer ends, even if it
+        repeats, and is listed as [discarded](handlers.md#discarded-work).
         """
 
     @abstractmethod

@@ -20,6 +20,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.context import Context, Target
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import method
+from connserver.plugin.unfinished import finished
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.elevations import MAX_ELEVATION, elevated
 from connserver.protocol.headings import is_heading, nearest_of_eight
@@ -121,6 +122,8 @@ class Avatar(Entity):
 
     def on_delete(self, ctx: Context) -> None:
         """Called before the avatar is deleted with its user. Remove what it owns here, with `ctx.call`.
+
+        If it fails, it is [parked](handlers.md#parked-work), and the avatar remains. An erasure waits for it.
 
         A later user with the same login name gets the same `ref`. Instances that the user owns, or that
         are named by the avatar's `ref`, are cleared without this handler.
@@ -226,16 +229,22 @@ class Avatar(Entity):
                 time += ahead / route.speed
         return ceil(time * 1000.0 - 0.01) / 1000, x, y
 
+    def _cs_on_delete(self, ctx: Context, removes: bool = False) -> Any:
+        """Run a stored call of `on_delete`. The server's own also `removes` the avatar."""
+        if not removes:
+            return self.on_delete(ctx)
+        finished(self.on_delete(ctx))  # type: ignore[func-returns-value]
+        self.remove()
+        return None
+
     def _cs_delete(self, ctx: Context) -> None:
-        """Remove the avatar after `on_delete`, even if that fails, so that no later user inherits it."""
+        """Begin a deletion in the form that release 0.7.0 stores and understands."""
         ctx.call(self, type(self).on_delete, then=Avatar._cs_deleted)
 
     def _cs_deleted(self, ctx: Context, result: Result) -> None:
-        if result.ok or result.error == "refused":
-            self.remove()
-        else:  # a last attempt, which stays listed as discarded work if it fails
-            ctx.timer("cs-delete").set(type(self).on_delete, after_s=0)
-            ctx.timer("cs-remove").set(Avatar._remove, after_s=0.01)
+        if not result.ok and result.error != "refused":
+            ctx.call(self, type(self).on_delete)  # nothing awaits this call, so its failure gets listed
+        ctx.call(self, Avatar._remove)
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

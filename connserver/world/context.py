@@ -73,6 +73,9 @@ class EntityActions(Protocol):
     def owned_instances(self, world: str, user: Target) -> list[tuple[type[Instance], str]]:
         """Return the class and name of each instance that a user of the handler's partition owns."""
 
+    def delete_avatar(self, world: str, name: str) -> None:
+        """Run `on_delete` of a deleted user's avatar, and remove it."""
+
     def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
         """Clear the instances of a deleted user: those that it owns, and these unless another user does."""
 

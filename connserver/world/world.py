@@ -433,7 +433,9 @@ class World(Generic[S]):
         def delete_avatar(ctx: Context, user: str) -> None:
             entities, places = running.get().entities, []
             if oid := entities.avatar_of(self.name, ctx.objects.user(user)):
-                if ctx.level >= FeatureLevel.RETRIES:
+                if ctx.level >= FeatureLevel.RESTORES:
+                    entities.delete_avatar(self.name, user)
+                elif ctx.level >= FeatureLevel.RETRIES:
                     ctx.call(oid, avatar._cs_delete)
                 else:  # separate calls, so that the avatar is deleted even if the game's handler fails
                     ctx.call(oid, avatar.on_delete)

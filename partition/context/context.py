@@ -70,6 +70,7 @@ from partition.kernel.handlers.effects import (
     Tell,
     UpdateProfile,
 )
+from partition.kernel.handlers.lineage import Descendants, lineage_of_run
 from partition.kernel.handlers.methods import DurableFunction, Method
 from partition.kernel.handlers.missing_objects import MAX_NAME_CHARS
 from partition.messages.callers import Caller
@@ -95,6 +96,7 @@ class RunContext(Context):
 
     __slots__ = (
         "_environment",
+        "_jobs",
         "_replies",
         "caller",
         "can_restart",
@@ -130,6 +132,7 @@ class RunContext(Context):
         self.method = method
         self.caller = caller
         self.closed = False
+        self._jobs: Descendants | None = None
         self._replies: list[tuple[Reply, int]] | None = None
         self.transaction = transaction
         self.effects: list[CallEffect] = []
@@ -560,9 +563,7 @@ class RunContext(Context):
 
     def _start_job(self, function: DurableFunction, then: Method | None, arguments: dict[str, Any]) -> Reply:
         self.require_level(FeatureLevel.CLUSTER_TIME)
-        # The hash does not reveal the state of ctx.random, and is unique even if the game has seeded that.
-        unique = f"{self.now} {self.me} {len(self.effects)} {self.random.getrandbits(128)}"
-        job_id = arguments.pop(JOB_ID, str(uuid5(NAMESPACE_OID, unique)))
+        job_id = arguments.pop(JOB_ID) if JOB_ID in arguments else self._new_job_id(function, arguments)
         if not isinstance(job_id, str) or not 0 < len(job_id) <= JOB_ID_CHARS or not job_id.isprintable():
             raise TypeError(f"{function.name}: `{JOB_ID}` must be 1 to {JOB_ID_CHARS} printable characters")
         if function.signature.takes(JOB_ID) or (then is not None and then.signature.takes(JOB_ID)):
@@ -582,6 +583,18 @@ class RunContext(Context):
             )
         )
         return reply
+
+    def _new_job_id(self, function: DurableFunction, arguments: dict[str, Any]) -> str:
+        if not self.caller.lineage:
+            # The hash does not reveal the state of ctx.random, and is unique even if the game has seeded it.
+            unique = f"{self.now} {self.me} {len(self.effects)} {self.random.getrandbits(128)}"
+            return str(uuid5(NAMESPACE_OID, unique))
+        if self._jobs is None:
+            self._jobs = Descendants(lineage_of_run(self))
+        signature = function.signature
+        sent = {key: signature.outgoing(key, arguments[key]) for key in filter(signature.takes, arguments)}
+        job = self._jobs.of_work(None, function.name, sent)
+        return str(uuid5(NAMESPACE_OID, f"{self.caller.lineage} {job}"))
 
     def _refuse_entity(self, what: str, alternative: str = "") -> None:
         """Refuse a continuation that waits in memory, which could not follow an entity to another zone."""

@@ -27,6 +27,7 @@ from partition.declared.world_table import EntityKind
 from partition.kernel.handlers.effects import (
     ClearInstance,
     ClearInstancesOf,
+    DeleteAvatar,
     EmitEvent,
     SendToEntity,
     Track,
@@ -190,6 +191,10 @@ class RunEntities(Struct, gc=False):
         zones, declared = self._zones.instances_of(world, oid_of(user)), self._context.plugins.worlds[world]
         places = [zone.partition(":")[2] for zone, is_owner in zones.items() if is_owner]
         return [(state.cls, split_place(at)[1]) for at in places if (state := declared.instance_at(at))]
+
+    def delete_avatar(self, world: str, name: str) -> None:
+        """Run `on_delete` of a deleted user's avatar, and remove it."""
+        self._context.add(DeleteAvatar(world, name))
 
     def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
         """Clear the instances of a deleted user."""

@@ -16,6 +16,7 @@ from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sessions.user_hooks import UserHooks
 from partition.features.states import States
+from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.features.worlds.records import StoredInstance
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
@@ -84,6 +85,7 @@ class Core:
         self.calls = Calls(objects, self.router, self.outcomes)
         self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
         self.states = States(number, objects, self.outbox, self.outcomes, self.router)
+        self.avatar_deletions = AvatarDeletions(objects, self.outcomes, self.calls, self.router)
         self.user_hooks = UserHooks(self.outcomes, self.calls, self.router)
 
     @property

@@ -21,6 +21,7 @@ from connserver.plugin.context import Topology
 from connserver.plugin.results import Result
 from connserver.protocol.ids import partition_of
 from connserver.protocol.names import new_user_problem
+from connserver.world import Avatar
 from partition.context.context import RunContext
 from partition.context.environment import CallbackEnvironment, Nobody, OnLog, People, States, Zones
 from partition.context.return_values import reply_fields_of
@@ -186,6 +187,10 @@ class Dispatcher(BaseDispatcher):
     def public_id(self, oid: int) -> int:
         moved = self.zones.read(oid) if self.zones is not None and self.plugins.interceptor else None
         return oid if moved is None else moved.oid
+
+    def shown_name(self, oid: int) -> str:
+        entity = self.zones.read(oid) if self.zones is not None and self.plugins.interceptor else None
+        return self.user_name(entity.user.oid if isinstance(entity, Avatar) else oid) or ""
 
 
 class GroupOutcomes(Outcomes):

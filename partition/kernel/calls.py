@@ -43,19 +43,21 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.footprints import compensates, footprint_of, has_committed
 from partition.kernel.handlers import policies
+from partition.kernel.handlers.arguments import RESULT
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.http_results import as_received, as_sent, reports_failure
 from partition.kernel.handlers.invocation import Invocation, stored_call
 from partition.kernel.handlers.methods import Method, is_client_call
 from partition.kernel.handlers.missing_objects import name_missing_object
-from partition.kernel.late_refusals import LateRefusals
+from partition.kernel.late_refusals import LateRefusals, has_taken_effect
 from partition.kernel.moving_objects import MovingObjects
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
+from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
-from partition.messages.callers import Caller
+from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.operations import CallObject, ObjectDeleted, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.receivers import with_failures
@@ -106,6 +108,12 @@ class Continuation(StoredRecord):
     is_held: bool = False
     cancelled: Refusal | None = None
 
+    def as_call(self, target: int) -> CallObject:
+        """Return its `then` as a call of this object."""
+        return CallObject(
+            target=target, method=self.then, arguments=self.arguments, caller=self.caller, continuation=0
+        )
+
 
 class Calls:
     """Sends calls, and executes incoming calls and results."""
@@ -114,7 +122,7 @@ class Calls:
     """Set by the feature whose objects move."""
 
     def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
-        self.late_refusals = LateRefusals(outcomes.dispatcher)
+        self.late_refusals = LateRefusals(outcomes.executor)
         self.keyed_result: Signal[[PendingRequest, Return, bool]] = Signal()
         """A `then` of a request with an idempotency key has run: (request, result, whether it is parked)."""
         self.other_result: Signal[[Return]] = Signal()
@@ -263,6 +271,7 @@ class Calls:
             client_waits=call.deferred and continuation != 0 and caller.is_client,
             position=call.position,
             awaited_by=call.then,
+            is_visit=call.is_visit,
         )
         method = self._outcomes.dispatcher.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
@@ -362,19 +371,29 @@ class Calls:
         )
         if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
             outcome.deferred = False  # like the previous release, whose workers could not answer the request
+        if call.is_visit and not outcome.is_restarted:
+            outcome.deferred = False  # a sweep would only count the failure of a call that it awaited
         self._outcomes.apply(outcome, call.caller, request)
         if request is None and outcome.error is not None:
             self._report_unawaited(call, outcome.error, has_failed=outcome.failed)
 
     def _report_unawaited(self, call: CallObject, error: ClientError, *, has_failed: bool) -> None:
         """Tell operators about an error that no caller will see."""
+        is_reported = False
         # `missing_ok` also sets `is_quiet`, but `run` has already removed the one error that it excuses.
         if (call.missing_ok or not call.is_quiet) and not self._router.quarantined:
-            self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, error)
+            is_reported = self._outcomes.dispatcher.report_unheard(
+                call.method, call.target, call.caller, error
+            )
+        user = call.caller.user
+        if user and self._router.is_local(user) and user not in self._store:
+            call = replace(call, caller=SYSTEM_CALLER)  # the user's erasure may have passed the list already
+        has_waited = bool(call.position)
         if call.sensitive and has_failed:
             self._executor.list_lost(call, "its sensitive arguments must not stay stored", error)
-        elif call.position and error.error == "not_found":  # only a call that has waited has a position
-            self._executor.list_lost(call, "an object that it needs is gone", error)
+        elif (is_reported and not has_failed) or (has_waited and error.error == "not_found"):
+            # The error's text can have the name of an erased user.
+            self._executor.list_lost(call, reason_of_loss(error), ClientError(error.error, error.error))
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
         """Apply the effects of a step of a call, and return its result unless the step has deferred it."""
@@ -441,20 +460,14 @@ class Calls:
         self._delete(work.key, continuation)
         if question is not None and question.has_key:
             self.keyed_result.emit(question, result, False)
-        else:
-            self.late_refusals.check(then, continuation.origin, result, outcome)
+        elif outcome.is_raised and has_taken_effect(result):
+            self.late_refusals.check(continuation.as_call(continuation.origin), result.value, outcome)
         self._outcomes.apply(outcome, caller, question)
 
     def _follow(self, continuation: Continuation, result: Return) -> None:
         """Send a continuation after the object that has moved since it made the call."""
         self._delete(result.continuation, continuation)
-        call = CallObject(
-            target=continuation.moving_id,
-            method=continuation.then,
-            arguments=continuation.arguments,
-            caller=continuation.caller,
-            continuation=0,
-        )
+        call = continuation.as_call(continuation.moving_id)
         self.moving.send_then(call, replace(result, awaited_by=continuation.then), continuation.question)
 
     def resume(self, body: int, then: CallObject, result: Return, question: PendingRequest | None) -> None:
@@ -534,7 +547,14 @@ class _Then(Work):
         return len(pack_record(replace(self.continuation, parked=None))) + len(pack_record(self.result))
 
     def plain_arguments(self) -> Fields:
-        return self.continuation.arguments
+        if self.result.value is None:
+            return self.continuation.arguments
+        return {RESULT: self.result.value, **self.continuation.arguments}
+
+    def restarted(self, call: Call) -> Call:
+        if call.rerun is None:
+            return call
+        return replace(call, rerun=replace(call.rerun, is_late=has_taken_effect(self.result)))
 
     def operation(self) -> Return:
         return replace(self.result, awaited_by=self.continuation.then)
@@ -562,6 +582,8 @@ def policy_of(call: CallObject) -> policies.Policy:
         return policies.DELAYED_REQUEST
     if call.runs_once:
         return policies.ONCE
+    if call.is_visit:
+        return policies.CALL
     if call.continuation or call.sensitive:  # sensitive arguments must not stay stored
         return policies.AWAITED_CALL
     return policies.STORED if call.is_hook else policies.CALL

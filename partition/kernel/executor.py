@@ -58,8 +58,8 @@ from partition.kernel.waiting.retries import Entry, Retries, owner_of, position_
 from partition.kernel.waiting.shown_arguments import format_arguments
 from partition.kernel.waiting.verdicts import RETRY_S, Cause, Verdict, cause_of, decide
 from partition.kernel.waiting.work import Failure, StoredOperation, Waiter, Waiters, Work
-from partition.messages.operations import BacklogFull, Borrow, CallObject, Operation, Refusal
-from partition.messages.receivers import call_of, with_failures, with_position
+from partition.messages.operations import BacklogFull, Borrow, CallObject, Operation, Refusal, Return
+from partition.messages.receivers import call_of, with_failures, with_position, without_continuation
 from partition.messages.reruns import Rerun
 from partition.objects.transaction import Blocked, ObjectLent
 
@@ -213,6 +213,7 @@ class Executor:
             runs_once=not policy.retries,
             sender=former.sender if former else 0,
             position=former.position if former else 0,
+            is_visit=former is not None and former.is_visit,
         )
         if isinstance(again, Work):
             call = again.restarted(replace(call, failures=again.failures))
@@ -345,6 +346,8 @@ class Executor:
             # The handler has not begun, for example because a reload has removed its method. No incident has
             # told the operator yet.
             self.dispatcher.report(f"{name} is parked: {_reason(error)}")
+        if verdict is Verdict.PARK:
+            again = self._detach_from_sweep(again, error)
         again = self._positioned(again, invocation.partition)
         failure = self._failure(invocation, again, error, count, is_parked=verdict is Verdict.PARK)
         if resumed and resumed.failures and not resumed.failure.sender:
@@ -353,7 +356,16 @@ class Executor:
         work = self._unstored(again, invocation.partition, resumed)
         if not (is_kept := self._keep(work, failure, is_new=is_new)):
             self._record_loss(work, failure, "too much work is parked already; see `cs-cluster parked list`")
-        return is_kept
+        # A run that has left its sweep must not answer a second time, even if it was discarded.
+        return is_kept or (verdict is Verdict.PARK and failure.is_visit)
+
+    def _detach_from_sweep(self, again: Again, error: Refusal) -> Again:
+        """Let a `ctx.each` count a run as failed, and go on without it."""
+        call = call_of(again)
+        if isinstance(again, Work) or call is None or not (call.is_visit and call.continuation):
+            return again
+        self._router.send(call.continuation, Return(call.continuation, None, error))
+        return without_continuation(again)
 
     def _pace(self, invocation: Invocation, error: Refusal, *, is_repeated: bool) -> None:
         """Limit the time that a failing method takes.
@@ -383,6 +395,7 @@ class Executor:
             borrowed=tuple(invocation.borrowed or ()),
             sender=call.sender if call else 0,
             position=call.position if call else 0,
+            is_visit=call is not None and call.is_visit,
         )
 
     def _unstored(self, again: Again, partition: int, resumed: Entry | None) -> Work:
@@ -420,7 +433,9 @@ class Executor:
         self._record_loss(entry.work, entry.failure, reason)
         self.retries.abandon(entry, error)
 
-    def list_lost(self, call: CallObject, reason: str, error: ClientError | None = None) -> None:
+    def list_lost(
+        self, call: CallObject, reason: str, error: ClientError | None = None, *, kind: str = "call"
+    ) -> None:
         """List work that ends without an entry in `retries`. It reports no incident."""
         caller, last = call.caller, Refusal.of(error) or NOT_RUN
         last = replace(last, reason=_reason(last))
@@ -433,7 +448,7 @@ class Executor:
             count=0,
             is_parked=False,
         )
-        self.discarded.add(failure, reason, call.plain_arguments)
+        self.discarded.add(failure, reason, call.plain_arguments, kind)
 
     def object_deleted(self, oid: int) -> None:
         """Discard the failed work on an object, which must not run on a successor with the same name."""
@@ -453,12 +468,12 @@ class Executor:
         """Yield the parked work with higher IDs than `above`, in order."""
         for row in self.retries.describe(above):
             method = self.dispatcher.plugins.internals.get(row.method)
-            name = row.object and self.dispatcher.user_name(parse_oid(row.object))
+            name = row.object and self.dispatcher.shown_name(parse_oid(row.object))
             arguments = self.retries.entries[parse_oid(row.call)].work.plain_arguments()
             yield replace(
                 row,
                 borrows=bool(method and method.signature.borrows),
-                object_name=name or "",
+                object_name=name,
                 arguments=format_arguments(self.dispatcher.plugins, row.method, arguments),
             )
 

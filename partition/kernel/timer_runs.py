@@ -11,6 +11,7 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
@@ -26,9 +27,10 @@ from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields
 from partition.kernel.timers import Timer, Timers
 from partition.kernel.turn import TurnBuilder
+from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import Refusal
+from partition.messages.operations import CallObject, Refusal
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.reruns import Rerun
 
@@ -58,7 +60,7 @@ class TimerRuns:
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
-            self.timers.apply(effect)
+            self.timers.apply(effect, caller.lineage)
             for listener in self.was_set.listeners:
                 listener(effect.oid, effect.name)
 
@@ -104,14 +106,28 @@ class TimerRuns:
         if is_consumed and outcome.effects and outcome.caller is None:
             dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
-        if outcome.error is not None and timer.target in dispatcher.store:
-            dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
+        if outcome.error is None or timer.target not in dispatcher.store:
+            return
+        if dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error):
+            self.list_lost(timer, outcome.error)
+
+    def list_lost(self, timer: Timer, error: ClientError) -> None:
+        """List a timer that has come due without an effect."""
+        call = CallObject(
+            target=self.dispatcher.public_id(timer.target),
+            method=timer.method,
+            arguments=timer.arguments,
+            caller=SYSTEM_CALLER,
+            continuation=0,
+        )
+        self._outcomes.executor.list_lost(call, reason_of_loss(error), error, kind=_DueTimer.KIND)
 
     def attempt(self, timer: Timer, invocation: Invocation, failures: int) -> Outcome | None:
         """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
         work = _DueTimer(timer.oid, self, timer, failures)
         self.timers.remove(timer)  # first, because the history shows it as the handler's change
         self._running = timer
+        invocation.caller = replace(invocation.caller, lineage=timer.identity)
         outcome = self._outcomes.executor.execute(invocation, work)
         self._running = None
         if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):

@@ -6,7 +6,7 @@ import heapq
 import sys
 from collections.abc import Iterator, Set
 from math import inf
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -16,6 +16,7 @@ from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
 from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.handlers.effects import SetTimer
+from partition.kernel.handlers.lineage import derive
 from partition.kernel.scans import Scan, Scans
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.waiting.retries import Retries
@@ -29,12 +30,14 @@ DROP_PARTITIONS = 256
 """The timers of this many idle partitions are dropped in one tick, in a few milliseconds."""
 
 _required_fields = itemgetter("target", "name", "method", "due", "arguments")
+_work_of = attrgetter("method", "due", "arguments")
 
 
 class Timer(Struct, frozen=True):
     """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`.
 
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
+    `lineage`: see `partition.kernel.handlers.lineage`. It is 0 if release 0.7.0 may have to read the timer.
     """
 
     oid: int
@@ -45,6 +48,12 @@ class Timer(Struct, frozen=True):
     arguments: Message
     every_s: float = 0.0
     in_period: bool = False
+    lineage: int = 0
+
+    @property
+    def identity(self) -> int:
+        """The lineage of its next run. It must be stored before the timer moves or is postponed."""
+        return self.lineage or derive(self.oid, self.due)
 
     def first_after(self, time: float) -> float:
         """Return the first time after this one that fits the rhythm of a repeating timer."""
@@ -61,6 +70,8 @@ def _stored(timer: Timer) -> Message:
     }
     if timer.in_period:
         stored["in_period"] = True
+    if timer.lineage:
+        stored["lineage"] = timer.lineage
     return {**stored, "every_s": timer.every_s} if timer.every_s else stored
 
 
@@ -134,7 +145,7 @@ class Timers:
             except (KeyError, TypeError):
                 continue  # damaged
             repeats = stored.get("every_s", 0.0), "in_period" in stored
-            self._index(Timer(oid, target, name, method, due, arguments, *repeats))
+            self._index(Timer(oid, target, name, method, due, arguments, *repeats, stored.get("lineage", 0)))
             heapq.heappush(self._queue, (due, oid))
         del self._unread[partition]
         self._idle.discard(partition)
@@ -161,8 +172,8 @@ class Timers:
         self._read_partition(partition_of(target))
         return self._by_target.get(target, {})
 
-    def apply(self, change: SetTimer) -> None:
-        """Set, replace or cancel a timer."""
+    def apply(self, change: SetTimer, lineage: int = 0) -> None:
+        """Set, replace or cancel a timer. Without a `lineage`, it begins one."""
         former = self._of(change.oid).get(change.name)
         if change.cancel:
             if former:
@@ -174,7 +185,15 @@ class Timers:
         )
         if timer.every_s and self._dispatcher.level >= FeatureLevel.UPDATES:
             timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
-        self._put(timer)
+        if former and _work_of(former) == _work_of(timer):
+            lineage = former.identity  # a game may set the same timer at each login
+        # IDs alone are not unique: a restored game, or another cluster, assigns them again.
+        self._put(self._with_lineage(timer, lineage or derive(oid, self._objects.turn.now)))
+
+    def _with_lineage(self, timer: Timer, lineage: int) -> Timer:
+        if self._dispatcher.level < FeatureLevel.RESTORES:
+            return timer  # the previous release could not undo a timer with this field
+        return replace(timer, lineage=lineage)
 
     def _put(self, timer: Timer) -> None:
         self._objects.write(timer.oid, TIMER, _stored(timer))
@@ -184,7 +203,7 @@ class Timers:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
         for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
             self._read_partition(partition_of(timer.oid))
-            self._put(replace(timer, due=timer.due + seconds))
+            self._put(self._with_lineage(replace(timer, due=timer.due + seconds), timer.identity))
 
     def of_objects(self, targets: Set[int]) -> list[Timer]:
         """Return the pending timers of these objects."""

@@ -122,6 +122,10 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     if issubclass(cls, Avatar) and "on_join" in hooks:
         check = as_check(cls.on_join, IN_AVATAR_JOIN, can_commit=True)
         hooks["on_join"] = replace(hooks["on_join"], function=context_first(check))
+    if issubclass(cls, Avatar):
+        # Under the name of the game's handler, for incidents and the list of parked work.
+        hook = handlers["on_delete"]
+        table.internals[hook.name] = replace(handlers["_cs_on_delete"], name=hook.name, source=hook.source)
     if any(_overrides(cls, base, name) for name in AREA_HOOKS):
         hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
     if cls._has_on_arrive:

@@ -11,6 +11,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
     see `http_results`. `source` stands in for `user` in the history; see `Interceptor.with_source`.
+    For `lineage`, see `partition.kernel.handlers.lineage`.
     """
 
     user: int
@@ -22,6 +23,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     http: bool = False
     source: int = 0
     build: int = 0
+    lineage: int = 0
 
     @property
     def sender(self) -> str:

@@ -466,6 +466,8 @@ class CallObject(Operation, tag="call"):
     failures: int = 0
     awaited_by: str = ""
     """See `Return`."""
+    is_visit: bool = False
+    """It is a run of a `ctx.each`. A failure is parked even if it is awaited, because `then` only counts."""
 
     @property
     def plain_arguments(self) -> Fields:
@@ -679,6 +681,8 @@ class Borrow(Operation, tag="borrow"):
     """How many attempts in a row have failed."""
     error: Refusal | None = None
     """It cannot run, and only returns to its target to consume its timer or to be parked."""
+    missing: int = 0
+    """The object whose absence is that `error`, if any."""
 
     @property
     def chunks(self) -> Chunks:

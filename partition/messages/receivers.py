@@ -96,6 +96,16 @@ def with_position(operation: op.Operation, position: int) -> op.Operation:
     return replace(operation, position=position)
 
 
+def without_continuation(operation: op.Operation) -> op.Operation:
+    """Turn a run of a sweep into a call that nothing awaits."""
+    call = call_of(operation)
+    assert call is not None
+    call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
+    if isinstance(operation, world.CallEntity):
+        return replace(operation, call=call, kind="")
+    return replace(operation, call=call) if isinstance(operation, op.Borrow) else call
+
+
 def with_failures(operation: op.Operation, failures: int) -> op.Operation:
     """Set the count of an operation that may wait, or visit other groups, before it fails again."""
     if isinstance(operation, op.CallObject | op.Borrow | world.CallEntity):

@@ -30,9 +30,10 @@ class Rerun(Row):
     """Makes a call a transaction that borrows `chunks`, for a handler that has raised MustBorrow.
 
     `may_fail`: it is dropped or refused if their group is down. `result`: if it is a `then`, the fields of
-    its `Result`.
+    its `Result`. `is_late`: that call has taken effect; see `late_refusals`.
     """
 
     chunks: Chunks
     may_fail: bool
     result: dict[str, Any] | None = None
+    is_late: bool = False

@@ -38,6 +38,7 @@ class TimerInTransit(Record, omit_defaults=True):
     due: float
     arguments: Fields
     every_s: float = 0.0
+    lineage: int = 0
 
 
 class Stretch(Row, gc=False):

@@ -152,8 +152,9 @@ class TestWorld:
     def parked(self) -> list[ParkedCall]:
         """The work that has failed and is parked, as `cs-cluster parked list` shows it.
 
-        A row has the handler's name in `method`, its `object`, `object_name`, `user` and `reason`. Its `kind`
-        is `"timer"`, `"then"`, `"job"`, or `"call"` for calls and hooks. `use` runs all but jobs again.
+        A row has the handler's name in `method`, its `arguments`, `object`, `object_name`, `user` and
+        `reason`. Its `kind` is `"timer"`, `"then"`, `"job"`, `"each"` for a paused `ctx.each`, `"deletion"`
+        for an avatar's `on_delete`, or `"call"` for the rest. `use` runs all but jobs again.
         """
         return [row for group in self._cluster.groups for row in group.executor.parked()]
 

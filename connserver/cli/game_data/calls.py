@@ -137,6 +137,9 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
         console().print(record_table(COLUMNS, calls))
     if jobs:
         console().print(record_table(JOB_COLUMNS, jobs))
+    for call in calls:
+        if call.kind == "each":  # its row is easily missed among those of its runs
+            echo(f"{call.call} {call.method}: {call.reason}")
     if parked.calls:
         hint = (
             "`cs-cluster logs --incident N` shows the error; `cs-cluster parked retry CALL` runs a call again"
@@ -153,10 +156,13 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
 
 def _print_discarded(calls: list[GroupCall]) -> None:
     console().print(record_table(DISCARDED_COLUMNS, calls))
-    for (group, method), count in Counter((call.group, call.method) for call in calls).items():
-        if count >= DISCARDED_PER_METHOD:
+    omitted = Counter[str]()
+    for call in calls:
+        omitted[call.method] += call.omitted
+    for method, count in omitted.items():
+        if count:
             echo(
-                f"group {group} lists only {count} calls of {method}; the incidents in its log may have more"
+                f"{method}: {count} more are not listed, because a group keeps {DISCARDED_PER_METHOD} entries"
             )
     hint = "these cannot run; compensate for what is still owed, then run `cs-cluster parked remove CALL`"
     echo(as_typed(hint))
@@ -241,6 +247,7 @@ def remove_command(
 
     It is deleted, and whatever awaits it, such as the `then` handler of a job, receives its last error.
     For a waiting job, that error has the code `cancelled`. A repeating timer continues with its next run.
+    A paused `ctx.each` skips its remaining objects, and an avatar is deleted without its `on_delete`.
 
     \b
     Examples:

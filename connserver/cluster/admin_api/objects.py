@@ -259,9 +259,11 @@ class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
 
 
 class ParkedCall(AdminRecord):
-    """Work whose `method` has failed on `object`. Its `kind` is "call", "then", "timer" or "job".
+    """Work whose `method` has failed on `object`.
 
+    Its `kind` is "call", "then", "timer", "job", "each" (a paused `ctx.each`) or "deletion" (of an avatar).
     Work that can no longer run has the reason in `discarded`, and a Unix time. `arguments` is for display.
+    `omitted` counts earlier losses of the method, for which the list has no room.
     """
 
     call: str
@@ -279,6 +281,7 @@ class ParkedCall(AdminRecord):
     discarded: str = ""
     discarded_at: float = 0.0
     arguments: str = ""
+    omitted: int = 0
 
 
 class ParkedCallPage(Page[ParkedCall]):

@@ -11,6 +11,7 @@ import { Table } from "./table.js";
 import { listed, formatTime } from "./words.js";
 
 const MAX_INCIDENTS = 100;
+const MAX_ROWS = 200;
 const POLL_MS = 5000;
 
 const Time = ({ at }) => html`<time datetime=${at} title=${at}>${formatTime(at)}</time>`;
@@ -28,15 +29,33 @@ const ABANDON = {
   button: "Abandon",
 };
 
-const parkedRow = ({ call, job, job_id, method, then, user, incident, reason, borrows }, refresh) => {
+const More = ({ calls }) => calls.length > MAX_ROWS && html`
+  <p>This page shows ${MAX_ROWS} of ${calls.length} entries. <code>cs-cluster parked list</code> prints all.</p>`;
+
+/* Every handler gets rows, and a paused `ctx.each` is not hidden by its failed runs. */
+const shown = (calls) => {
+  if (calls.length <= MAX_ROWS) return calls;
+  const counts = new Map();
+  const ranked = calls.map((call) => {
+    const key = `${call.kind} ${call.method}`;
+    counts.set(key, (counts.get(key) ?? 0) + 1);
+    return { call, rank: counts.get(key) };
+  });
+  return ranked.sort((a, b) => a.rank - b.rank).slice(0, MAX_ROWS).map(({ call }) => call);
+};
+
+const parkedRow = (parked, refresh) => {
+  const { call, kind, job, job_id, method, then, arguments: given, object, object_name, user, incident, reason } = parked;
+  const handler = (method || then) + (given ? `(${given})` : "");
+  const retried = parked.borrows || kind === "deletion" ? "The call is queued." : "The call succeeded.";
   const what = `${job || method || then} for ${user || "server"}`;
   return {
     key: call,
     cells: [
-      job ? html`${job}<br /><code>${job_id}</code>` : method || then, user || "server",
+      job ? html`${job}<br /><code>${job_id}</code>` : handler, object_name || object, user || "server",
       incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
       html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
-        done=${() => (job ? "The job is queued." : borrows ? "The call is queued." : "The call succeeded.")} then=${refresh}>Retry<//>
+        done=${() => (job ? "The job is queued." : retried)} then=${refresh}>Retry<//>
         ${(job || method) && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
           done=${() => `The ${job ? "job" : "call"} was abandoned.`} then=${refresh}>Abandon…<//>`}`,
     ],
@@ -47,7 +66,8 @@ const Parked = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
     <p>These timers, calls, hooks and jobs have failed. Fix the cause first. Except for jobs, they run again when you deploy new code.</p>
-    <${Table} caption="Parked calls" head=${["handler or job", "user", "error", ""]} rows=${calls.map((parked) => parkedRow(parked, refresh))} />
+    <${Table} caption="Parked calls" head=${["handler or job", "object", "user", "error", ""]} rows=${shown(calls).map((parked) => parkedRow(parked, refresh))} />
+    <${More} calls=${calls} />
   </section>`;
 
 const REMOVE = { title: "Remove this entry?", text: "Nothing else says what the player is owed.", button: "Remove" };
@@ -61,11 +81,17 @@ const discardedRow = ({ call, method, arguments: given, object, object_name, use
   ],
 });
 
+const Omitted = ({ calls }) => {
+  const count = calls.reduce((sum, { omitted = 0 }) => sum + omitted, 0);
+  return count > 0 && html`<p>Earlier losses for which the list has no room: ${count}.</p>`;
+};
+
 const Discarded = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="discarded">
     <h2 id="discarded">Discarded work</h2>
     <p>This work has failed, and can no longer run. Compensate the players, and then remove it.</p>
-    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${calls.map((each) => discardedRow(each, refresh))} />
+    <${Table} caption="Discarded work" head=${["handler", "object", "user", "because", ""]} rows=${shown(calls).map((each) => discardedRow(each, refresh))} />
+    <${More} calls=${calls} /><${Omitted} calls=${calls} />
   </section>`;
 
 const CANCELLED = "The game receives the error code “cancelled”. Running jobs are not affected.";

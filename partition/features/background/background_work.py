@@ -19,9 +19,10 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import stored_call
+from partition.kernel.late_refusals import has_taken_effect
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import Caller
-from partition.messages.operations import Refusal, Return, error_of
+from partition.messages.operations import CallObject, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 
 
@@ -90,8 +91,16 @@ class BackgroundWork:
             return
         if work.held:
             core.calls.release(work.held)
-        if finished.returned is not None:
-            core.calls.late_refusals.check(work.then, work.oid, finished.returned, outcome)
+        if work.call is not None and finished.returned is not None and has_taken_effect(finished.returned):
+            then = CallObject(
+                target=work.oid,
+                method=work.then,
+                arguments=work.arguments,
+                caller=caller,
+                continuation=0,
+                sensitive=tuple(work.call.sensitive),
+            )
+            core.calls.late_refusals.check(then, result.value, outcome)
         core.outcomes.apply(outcome, caller, work.question)
 
     def fail_soon(self, finished: _Finished, error: Refusal) -> None:

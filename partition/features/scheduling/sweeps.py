@@ -6,6 +6,9 @@ each object's changes, so a new primary continues where the last one stopped and
 The body of an entity can move past that progress in either direction, so entities are visited in the order of
 their own ids. Home calls those that are away, and the group's turn ends when all those calls have returned.
 
+A run that fails is parked. When those of a method reach PARKED_EACH_BYTES, its sweeps pause and are listed as
+parked themselves. A bug that affects a million objects thus takes little memory, and its fix misses none.
+
 A sweep of `FAILED_CALLS` visits no objects. It counts the groups in which certain calls have yet to succeed.
 """
 
@@ -21,22 +24,23 @@ from msgspec.structs import replace
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
+from connserver.limits import PARKED_EACH_BYTES
 from connserver.protocol.ids import PARTITIONS, format_oid, object_id, partition_of
 from partition.context.environment import FAILED_CALLS
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.worlds.records import Locator, locator_id
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.calls import Calls
+from partition.kernel.calls import Calls, policy_of
 from partition.kernel.crash_guard import CrashGuard, guarded
-from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import EachObject
 from partition.kernel.handlers.invocation import stored_call
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.kernel.turn import TurnBuilder
-from partition.kernel.waiting.work import StoredOperation
+from partition.kernel.waiting.work import Failure, StoredOperation, Work
 from partition.messages.callers import Caller
-from partition.messages.operations import CallObject, Return, Sweep
+from partition.messages.operations import CallObject, Refusal, Return, Sweep
+from partition.messages.receivers import without_continuation
 from partition.messages.world_operations import NOT_VISITED, CallEntity
 from partition.objects.schema.kinds import USER
 from partition.objects.stored_form import readable
@@ -87,6 +91,7 @@ class Sweeps:
         self._outcomes = outcomes
         self._router = router
         self._turn = turn
+        self._retries = outcomes.executor.retries
         self._running: dict[int, StoredSweep] = {}
         self._next: dict[int, deque[int]] = {}
         """The prefetched ids of each sweep."""
@@ -137,6 +142,7 @@ class Sweeps:
         """
         for oid, sweep in self._running.items():
             if sweep.after >= object_id(partition, 0) and not sweep.pending:
+                self._retries.forget(oid)
                 self._objects.delete(oid, StoredSweep.KIND)
                 self._objects.put(self._objects.allocate(partition), sweep)
 
@@ -145,6 +151,7 @@ class Sweeps:
         if not self._running or self._awaits_archive():
             return
         for oid in list(self._running):
+            self.update_listing(oid)
             while self._can_run(oid):
                 if (target := self._next_target(oid)) is None:
                     self._hand_on(oid)
@@ -155,7 +162,7 @@ class Sweeps:
 
     def next_due(self) -> float:
         """Return when a sweep may be able to run."""
-        if not (self._running and any(map(self._can_run, self._running))):
+        if not (self._running and any(map(self._needs_run, self._running))):
             return inf
         return self._turn.now + ARCHIVE_WAIT_S if self._awaits_archive() else 0.0
 
@@ -164,11 +171,57 @@ class Sweeps:
         memory = self._outcomes.dispatcher.memory
         return memory is not None and not memory.admits_buffer(self._unarchived_bytes())
 
+    def _needs_run(self, oid: int) -> bool:
+        is_paused = self._obstacle(self._running[oid]) is not None
+        return is_paused != (oid in self._retries.entries) or self._can_run(oid)
+
     def _can_run(self, oid: int) -> bool:
-        """Whether a sweep waits neither for its plugin nor for results. Each page ends with none pending."""
+        """Whether a sweep waits neither for its plugin nor for its runs. Each page ends with none pending."""
         sweep = self._running[oid]
+        if self._retries.visit_bytes[sweep.method] >= PARKED_EACH_BYTES:
+            return False
         max_pending = MAX_PENDING_CALLS if self._next.get(oid) else 1
         return sweep.pending < max_pending and sweep.method in self._outcomes.plugins.internals
+
+    def _obstacle(self, sweep: StoredSweep) -> str | None:
+        """Return why a sweep cannot continue without new code or an operator."""
+        if sweep.method not in self._outcomes.plugins.internals:
+            return "no attached plugin has its method"
+        if self._retries.parked_visit_bytes[sweep.method] >= PARKED_EACH_BYTES:
+            return "too many of its runs are parked"
+        return None
+
+    def update_listing(self, oid: int) -> None:
+        """List a sweep as parked for as long as it has an obstacle."""
+        sweep = self._running[oid]
+        if (obstacle := self._obstacle(sweep)) is None:
+            self._retries.forget(oid)
+        elif oid not in self._retries.entries:
+            reason = (
+                f"ctx.each has stopped, because {obstacle}; it has not reached the objects of kind "
+                f"{sweep.kind} after {format_oid(sweep.after)}"
+            )
+            failure = Failure(
+                method=sweep.method,
+                target=0,
+                user=0,
+                name=sweep.caller.name,
+                error=Refusal("plugin_error", reason),
+                count=0,
+                is_parked=True,
+            )
+            self._retries.add(_PausedSweep(oid, self, sweep.arguments), failure)
+
+    def abandon(self, oid: int, error: Refusal) -> None:
+        """End a sweep without its remaining objects, and pass the error to its `then`."""
+        sweep = self._remove(oid)
+        if sweep.continuation:
+            self._router.send(sweep.continuation, Return(sweep.continuation, None, error))
+
+    def _remove(self, oid: int) -> StoredSweep:
+        self._next.pop(oid, None)
+        self._objects.delete(oid, StoredSweep.KIND)
+        return self._running.pop(oid)
 
     def _next_target(self, oid: int) -> int | None:
         """Return a sweep's next object, or None if this group has no more."""
@@ -213,24 +266,26 @@ class Sweeps:
         self, oid: int, sweep: StoredSweep, target: int, error: ClientError | None, *, is_away: bool
     ) -> StoredSweep:
         """Run the method, or call it if the object is away. Returns the new progress."""
-        call, is_heard = (
-            CallObject(
-                target=target,
-                method=sweep.method,
-                arguments=sweep.arguments,
-                caller=sweep.caller,
-                continuation=oid,
-            ),
-            bool(sweep.continuation),
+        plugins = self._outcomes.plugins
+        is_heard = bool(sweep.continuation)
+        # A part with a `then` makes up for failures by itself. A late run could erase a name's next owner.
+        handles_failures = is_heard and plugins.internals[sweep.method].is_built_in
+        call = CallObject(
+            target=target,
+            method=sweep.method,
+            arguments=sweep.arguments,
+            caller=sweep.caller,
+            continuation=oid,
+            is_visit=not handles_failures,
         )
         if is_away and error is None:
             self._router.send(target, CallEntity(call, kind=sweep.kind, is_unheard=not is_heard))
             return replace(sweep, pending=sweep.pending + 1)
-        policy, plugins = policies.AWAITED_CALL if is_heard else policies.CALL, self._outcomes.plugins
+        policy = policy_of(call)
         invocation = stored_call(plugins, policy, sweep.method, target, sweep.caller, sweep.arguments)
         invocation.error = error
         if not is_heard:
-            self._outcomes.run(invocation, replace(call, continuation=0, is_quiet=True, missing_ok=True))
+            self._outcomes.run(invocation, without_continuation(call))
             return sweep
         outcome = self._outcomes.executor.execute(
             invocation, CallEntity(call, kind=sweep.kind) if sweep.by_home else call
@@ -255,9 +310,7 @@ class Sweeps:
 
     def _hand_on(self, oid: int) -> None:
         """Forward the sweep to the next group, or return its result after the last one."""
-        sweep = self._running.pop(oid)
-        del self._next[oid]
-        self._objects.delete(oid, StoredSweep.KIND)
+        sweep = self._remove(oid)
         if sweep.kind == FAILED_CALLS:
             sweep = _counted(sweep, has_failed=self._has_failed_call(*sweep.arguments[FAILED_CALLS]))
         if self._last + 1 < PARTITIONS:
@@ -281,7 +334,7 @@ class Sweeps:
 
     def _has_failed_call(self, times: dict[str, str], start: float, end: float) -> bool:
         """See `Context._find_failed_calls`."""
-        for entry in self._outcomes.executor.retries.entries.values():
+        for entry in self._retries.entries.values():
             if entry.failure.method in times and isinstance(entry.work, StoredOperation):
                 call = entry.work.waiters.read(entry.work.key)
                 if (
@@ -290,6 +343,21 @@ class Sweeps:
                 ):
                     return True
         return False
+
+
+class _PausedSweep(Work):
+    KIND: ClassVar[str] = "each"
+    sweeps: Sweeps
+    arguments: Fields
+
+    def plain_arguments(self) -> Fields:
+        return self.arguments
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        self.sweeps.update_listing(self.key)
+
+    def abandon(self, error: Refusal) -> None:
+        self.sweeps.abandon(self.key, error)
 
 
 def _counted(sweep: StoredSweep, *, has_failed: bool) -> StoredSweep:

@@ -10,6 +10,7 @@ passes through three phases:
    running it after the cleanup could store personal data again.
 2. `objects`: the user object is deleted and the `on_delete` handlers run. A handler that fails is retried.
    Both wait for a current loan, ahead of other transactions. The user is not lent again from phase 1 on.
+   The phase ends when the user's avatars are gone too; see `avatar_deletions`.
 3. `history`: the archive removes the user from the history, once the calls of phase 2 have ended.
 
 Invariant: the user cannot log in before phase 2 has ended, so a retried handler never deletes new data.
@@ -42,6 +43,7 @@ from partition.features.sessions.auth.roles import UserRoles
 from partition.features.sessions.deletion_handlers import about_deleted_user, reads_last_fields
 from partition.features.sessions.presence import NO_GUARD
 from partition.features.sessions.termination import SessionTerminator
+from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.handlers import policies
@@ -105,11 +107,13 @@ class Erasures:
         roles: UserRoles,
         http_answers: HttpAnswers,
         jobs: Jobs,
+        avatars: AvatarDeletions,
         host: Host,
     ) -> None:
         self.purge = host.purge
         self._on_erased = host.on_user_erased
         self._jobs = jobs
+        self._avatars = avatars
         self._objects = objects
         self._outcomes = outcomes
         self._router = router
@@ -124,7 +128,10 @@ class Erasures:
         """When to continue each erasure that is not waiting for another group, a loan or the archive."""
         self._attempts: Counter[int] = Counter()
         self._problems: dict[int, str] = {}
+        self._awaiting_avatars: dict[int, int] = {}
+        """By user, the erasures whose phase 2 waits for nothing else."""
         self._is_purging = False
+        avatars.finished.connect(self._on_avatars_deleted)
         outcomes.handle(Erase, lambda effect, caller, request: self._request(effect.name))
         router.handle(EraseUser, lambda operation: self.begin(operation.name))
         router.handle(EraseEvents, self._on_erase_events)
@@ -276,6 +283,16 @@ class Erasures:
             else:
                 self._postpone(oid, f"{', '.join(remaining)} failed; fix the plugin and reload it")
             return
+        if worlds := self._avatars.worlds_of(user):
+            self._store(oid, replace(record, handlers=[], last=None))
+            self._awaiting_avatars[user] = oid
+            self._due.pop(oid, None)
+            self._problems[oid] = (
+                f"on_delete of the avatar in {', '.join(worlds)} has not succeeded yet; "
+                "see `cs-cluster parked list`"
+            )
+            return
+        self._outcomes.executor.discarded.erase(user)  # what the deletions have discarded since phase 1
         self._on_erased(record.name)
         if self.purge is None:
             self._finish(oid)
@@ -284,6 +301,10 @@ class Erasures:
             self._problems.pop(oid, None)
             self._attempts.pop(oid, None)
             self._due[oid] = self._outcomes.now + SETTLE_S
+
+    def _on_avatars_deleted(self, user: int) -> None:
+        if (oid := self._awaiting_avatars.pop(user, None)) is not None:
+            self._erase_objects(oid, NO_GUARD)
 
     def _await_loan(self, oid: int, lent: int) -> None:
         self._due.pop(oid, None)

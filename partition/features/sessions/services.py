@@ -58,6 +58,7 @@ class SessionServices:
             roles=self.roles,
             http_answers=http_answers,
             jobs=jobs,
+            avatars=core.avatar_deletions,
             host=core.host,
         )
         self.logins = Logins(

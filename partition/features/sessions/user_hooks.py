@@ -88,22 +88,21 @@ class UserHooks:
             return stored
 
     def _resume_on_delete(self, deleted: UserDeleted) -> None:
+        methods = [method for method in self._dispatcher.plugins.deletions if method.name == deleted.method]
         if named_id(USER, deleted.name) in self._dispatcher.store:
-            self._dispatcher.report(
-                f"{deleted.method} will not run for a deleted user, because a new user has the same name"
-            )
-            lost = CallObject(
-                target=named_id(USER, deleted.name),
-                method=deleted.method,
-                arguments={},
-                caller=deleted.caller,
-                continuation=0,
-            )
-            self._outcomes.executor.list_lost(lost, "a new user has the same name")
-            return
-        for method in self._dispatcher.plugins.deletions:
-            if method.name == deleted.method:
+            self._list_lost(deleted, "a new user has the same name")
+        elif not methods:
+            self._list_lost(deleted, "no plugin has this handler any more")
+        else:
+            for method in methods:
                 self._on_delete(method, deleted, self._router.quarantined)
+
+    def _list_lost(self, deleted: UserDeleted, reason: str) -> None:
+        self._dispatcher.report(f"{deleted.method} will not run for a deleted user, because {reason}")
+        user = named_id(USER, deleted.name)
+        caller = replace(deleted.caller, user=user, name=deleted.name)
+        lost = CallObject(target=user, method=deleted.method, arguments={}, caller=caller, continuation=0)
+        self._outcomes.executor.list_lost(lost, reason)
 
     def _on_delete(self, method: Method, deleted: UserDeleted, error: ClientError | None = None) -> None:
         invocation = about_deleted_user(

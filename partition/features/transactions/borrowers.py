@@ -11,6 +11,7 @@ from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIO
 from connserver.plugin import Result
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
 from connserver.world import Entity
@@ -26,7 +27,7 @@ from partition.kernel.calls import policy_of
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.arguments import NAME_ARGUMENT
 from partition.kernel.handlers.blocked import DataMissing, MustBorrow
-from partition.kernel.handlers.borrowing import Borrowed, wanted_objects
+from partition.kernel.handlers.borrowing import Borrowed, wanted_objects, without_object
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.methods import Method, is_client_call
 from partition.kernel.timers import Timer
@@ -53,6 +54,14 @@ class _Unreadable(Exception):
 
     def __init__(self, body: int) -> None:
         self.body = body
+
+
+class _Missing(ClientError):
+    """The object `oid` does not exist, or is a user who is being erased."""
+
+    def __init__(self, oid: int, kind: str) -> None:
+        super().__init__("not_found", f"there is no {kind} {format_oid(oid)}")
+        self.oid = oid
 
 
 class Borrowers:
@@ -367,6 +376,8 @@ class Borrowers:
             return self._executor.execute(invocation, again)
         invocation.policy = policies.ONCE
         outcome = self._executor.execute_now(invocation)
+        if borrow.rerun is not None and borrow.rerun.is_late:
+            self._calls.late_refusals.check(replace(call, target=body), result.value, outcome)
         if not (outcome.failed and outcome.error):
             return outcome
         self._calls.fail_restarted(body, call, result, outcome.error, borrow.failures)
@@ -386,7 +397,9 @@ class Borrowers:
         if borrow.timer is None and not is_parked:
             self._end(borrow, Outcome(error=error))
         else:
-            self._send(replace(self._release(borrow), error=Refusal.of(error)), Address(borrow.call.target))
+            missing = error.oid if isinstance(error, _Missing) else 0
+            borrow = replace(self._release(borrow), error=Refusal.of(error), missing=missing)
+            self._send(borrow, Address(borrow.call.target))
 
     def _end_at_target(
         self, borrow: Borrow, body: int, error: ClientError | None, *, has_failed: bool = False
@@ -398,15 +411,36 @@ class Borrowers:
                 return
         elif (timer := self._timer_of(borrow, body)) is None:
             outcome.error = None
+        elif (arguments := self._arguments_without_missing(borrow)) is not None:
+            self._restart_timer(borrow, replace(timer, arguments=arguments))
+            return
         else:
             self._timer_runs.timers.remove(timer)
             if error is not None and error.error == "not_found":  # a later run could only reach a successor
                 where = f"the timer {timer.name!r} of {format_oid(borrow.call.target)}"
                 self._dispatcher.report(f"{borrow.called} cannot run, so {where} has ended: {error.reason}")
+                self._timer_runs.list_lost(timer, error)
                 outcome.error = None
             else:
                 self._timer_runs.repeat(timer, outcome)
         self._end(borrow, outcome)
+
+    def _arguments_without_missing(self, borrow: Borrow) -> Message | None:
+        method = self._dispatcher.plugins.called(borrow.call.method)
+        if method is None:
+            return None
+        return without_object(method.signature, borrow.call.arguments, borrow.missing)
+
+    def _restart_timer(self, borrow: Borrow, timer: Timer) -> None:
+        """Start over with other arguments. They are stored, so that no later run reaches a successor."""
+        self._executor.retries.forget(timer.oid)  # a failover may have started it a second time
+        self._timer_runs.timers.put_back(timer)
+        if self._dispatcher.causes is not None:
+            self._dispatcher.causes.add(borrow.call.caller, "ctx.timer")
+        call = replace(borrow.call, arguments=timer.arguments)
+        wanted = {oid: kinds for oid, kinds in borrow.wanted.items() if oid != borrow.missing}
+        borrow = replace(borrow, call=call, wanted=wanted, error=None, missing=0)
+        self._send(borrow, Address(call.target, timer.target))
 
     def _fits(self, copy: Copy) -> bool:
         kind = self._dispatcher.plugins.kinds.by_name.get(copy.image.kind)
@@ -466,6 +500,4 @@ def _is_failure(error: ClientError) -> bool:
 
 def _not_found(borrow: Borrow, oid: int) -> ClientError:
     kinds = borrow.wanted.get(oid, ())
-    return ClientError(
-        "not_found", f"there is no {kinds[0] if len(kinds) == 1 else 'object'} {format_oid(oid)}"
-    )
+    return _Missing(oid, kinds[0] if len(kinds) == 1 else "object")

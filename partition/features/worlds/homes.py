@@ -161,7 +161,12 @@ class Homes:
             transient_schema=self._store.schema_of(entity),
             timers=[
                 TimerInTransit(
-                    name=t.name, method=t.method, due=t.due, arguments=t.arguments, every_s=t.every_s
+                    name=t.name,
+                    method=t.method,
+                    due=t.due,
+                    arguments=t.arguments,
+                    every_s=t.every_s,
+                    lineage=t.identity,
                 )
                 for t in self._timers.take(body)
             ],
@@ -279,7 +284,8 @@ class Homes:
                     due=timer.due,
                     arguments=timer.arguments,
                     every_s=timer.every_s,
-                )
+                ),
+                timer.lineage,
             )
         if handover.zone:
             if handover.user:

@@ -78,6 +78,7 @@ class Players:
         """The loaded avatars that `confirm_controllers` has yet to reach."""
         self._zones = zones
         self._homes = homes
+        self._deletions = core.avatar_deletions
         self._controllers = controllers
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
@@ -142,6 +143,7 @@ class Players:
             # The libraries of 0.5.0 then join again without `chunks`. The minified JavaScript one can report
             # only the refusal of that second join.
             raise Refused(OUTDATED, reason) if chunks is None else ClientError("bad_argument", reason)
+        self._deletions.make_way(world.name, session.user)
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)
         number = claim.number if claim is not None else 0

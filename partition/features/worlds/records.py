@@ -7,6 +7,8 @@ from typing import ClassVar
 from connserver.protocol.ids import local_of, named_id, object_id, partition_of
 from partition.features.worlds.layout import zone_address
 from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.messages.callers import Caller
+from partition.messages.operations import Refusal
 from partition.messages.world_operations import Controller
 
 HANDOVER = "world.handover"
@@ -48,6 +50,19 @@ class Claim(StoredRecord):
     """That argument of the join. Libraries that omit it do not understand a world's `client_features`."""
     floors: bool = False
     """Whether the library understands maps with floors."""
+
+
+class AvatarDeletion(StoredRecord):
+    """At home: the avatar of the deleted user `name` has yet to be removed. With an `error`, it is parked."""
+
+    KIND: ClassVar[str] = "cs.entity.deletion"
+
+    world: str
+    user: int
+    name: str
+    caller: Caller
+    skips_hook: bool = False
+    error: Refusal | None = None
 
 
 class StoredTracking(StoredRecord):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from connserver.errors import ClientError
 from connserver.limits import BORROWED_OBJECTS
+from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
@@ -50,6 +51,25 @@ def wanted_objects(
         reason = f"{method.name}: a transaction can borrow {BORROWED_OBJECTS} objects, not {len(wanted)}"
         raise ClientError("bad_argument", reason)
     return wanted
+
+
+def without_object(signature: Signature, arguments: Message, oid: int) -> Message | None:
+    """Return the arguments with None for a borrowed object, or None if the parameters do not allow that."""
+    if not signature.fits(arguments):
+        return None
+    changed: Message = {}
+    for parameter in signature.borrows:
+        value = signature.convert(parameter, arguments)
+        if oid in _ids_in(value):
+            changed[parameter.name] = _without(value, oid)
+    remaining = signature.translated(arguments) | changed
+    return remaining if changed and signature.fits(remaining) else None
+
+
+def _without(value: Any, oid: int) -> Any:
+    if isinstance(value, Ref):
+        return None if value.oid == oid else format_oid(value.oid)
+    return None if value is None else [_without(item, oid) for item in value]
 
 
 def _ids_in(value: Any) -> list[int]:

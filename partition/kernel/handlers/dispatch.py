@@ -39,6 +39,7 @@ from partition.kernel.handlers.handler_context import HandlerContext, NewContext
 from partition.kernel.handlers.hang_guard import HangGuard
 from partition.kernel.handlers.incidents import Incidents
 from partition.kernel.handlers.invocation import Invocation
+from partition.kernel.handlers.lineage import lineage_of_run
 from partition.kernel.handlers.methods import Method, MethodTable
 from partition.kernel.handlers.payments import mark_payment
 from partition.kernel.handlers.policies import TIMER
@@ -114,6 +115,10 @@ class BaseDispatcher(ABC):
     def public_id(self, oid: int) -> int:
         """Return the ID by which plugins know a stored object. It differs for one that has moved here."""
 
+    @abstractmethod
+    def shown_name(self, oid: int) -> str:
+        """Return the name of an object or of its player for operators, or "" if this group lacks it."""
+
     def user_name(self, oid: int) -> str | None:
         """The name of a plugin's object: "" if it is unnamed or damaged, None if it does not exist."""
         image = self.store.image(oid)
@@ -143,17 +148,19 @@ class BaseDispatcher(ABC):
 
     # --- incidents ---
 
-    def report_unheard(self, method: str, me: int, caller: Caller, error: ClientError) -> None:
+    def report_unheard(self, method: str, me: int, caller: Caller, error: ClientError) -> bool:
         """Report why a call without `then` did not run, for example because its object was deleted.
 
         A refusal by the called plugin is normal game logic, and a failure is already an incident, so neither
-        is reported.
+        is reported. Returns whether this error was.
         """
         is_bad_name = error.code == InvalidName.CODE or me == NOBODY
-        if error.error != "refused" and error.incident is None and not is_bad_name:
-            user = f", for user {caller.name}" if caller.name else ""
-            what = f"a call of {method} at {format_oid(me)}{user} had no effect: {error.reason}"
-            self._incidents.report_unheard(f"{what}\nThe caller has no `then` that could receive the error.")
+        if error.error == "refused" or error.incident is not None or is_bad_name:
+            return False
+        user = f", for user {caller.name}" if caller.name else ""
+        what = f"a call of {method} at {format_oid(me)}{user} had no effect: {error.reason}"
+        self._incidents.report_unheard(f"{what}\nThe caller has no `then` that could receive the error.")
+        return True
 
     def report(self, text: str) -> None:
         """Report a problem with a plugin as an incident that no caller receives."""
@@ -307,6 +314,8 @@ class BaseDispatcher(ABC):
             outcome.result, outcome.error, outcome.deferred = context.read_return_value(value)
         demand = None
         if effects:
+            if caller.lineage:
+                outcome.lineage = lineage_of_run(context)
             if self.memory is not None:
                 demand = memory_demand(effects, self._is_new_timer)
             if len(effects) > 1:

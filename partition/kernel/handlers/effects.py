@@ -169,6 +169,7 @@ class Call(Struct, frozen=True, kw_only=True):
     failures: int = 0
     sender: int = 0
     position: int = 0
+    is_visit: bool = False
 
 
 class EachObject(Struct, frozen=True, kw_only=True):
@@ -275,6 +276,13 @@ class ClearInstancesOf(Struct, frozen=True):
     places: tuple[str, ...]
 
 
+class DeleteAvatar(Struct, frozen=True):
+    """Runs `on_delete` of the avatar of the deleted user `name`, and removes it."""
+
+    world: str
+    name: str
+
+
 class Track(Struct, frozen=True):
     """`avatar.track(…)`: replaces the entities that a user tracks in a world."""
 
@@ -316,6 +324,7 @@ CallEffect: TypeAlias = (
     | WakeEntity
     | ClearInstance
     | ClearInstancesOf
+    | DeleteAvatar
 )
 
 
@@ -389,6 +398,7 @@ class Outcome(Struct):
     * `is_restarted`: the callback has not run yet; its only effect is the call that runs it as a transaction.
     * `keeps_timers`: the timers of the objects that it deletes are not cancelled.
     * `was_cpu_bound`: it has spent its time limit computing.
+    * `lineage`: that of this run; see `partition.kernel.handlers.lineage`.
     """
 
     effects: list[CallEffect] = field(default_factory=list)
@@ -408,6 +418,7 @@ class Outcome(Struct):
     is_restarted: bool = False
     keeps_timers: bool = False
     was_cpu_bound: bool = False
+    lineage: int = 0
 
     @property
     def is_skipped(self) -> bool:

@@ -122,7 +122,7 @@ STORED: Final = Policy(
     "Stored",
     WhenBlocked.WAIT,
     OnFailure.PARK,
-    handlers="Timers; `ctx.call` and `ctx.each` if nothing awaits them; `then`; a bot's messages; all other "
+    handlers="Timers; `ctx.call` if nothing awaits it; `ctx.each`; `then`; a bot's messages; all other "
     "hooks, such as `on_leave`, `on_end` and `on_arrive`",
     is_stored=True,
 )
@@ -162,8 +162,7 @@ AWAITED: Final = Policy(
     "Awaited",
     WhenBlocked.WAIT,
     OnFailure.RETRY,
-    handlers="`ctx.call` and `ctx.each` with `then`; a call, or the `then` of a thread, whose `Reply` is "
-    "returned",
+    handlers="`ctx.call` with `then`; a call, or the `then` of a thread, whose `Reply` is returned",
     is_stored=True,
 )
 AWAITED_CALL: Final = replace(AWAITED, can_restart=True, is_begun=True)

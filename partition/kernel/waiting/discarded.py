@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 
 from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError
 from connserver.limits import DISCARDED_PER_METHOD
 from connserver.protocol.records import replace
 from partition.kernel.handlers.dispatch import BaseDispatcher
@@ -18,7 +19,10 @@ from partition.kernel.waiting.work import Failure
 
 
 class Discarded(StoredRecord):
-    """Work of this `kind` that was given up `at` a Unix time."""
+    """Work of this `kind` that was given up `at` a Unix time.
+
+    `omitted`: how many records of its method it has displaced, including those that they had displaced.
+    """
 
     KIND: ClassVar[str] = "cs.discarded"
 
@@ -27,6 +31,14 @@ class Discarded(StoredRecord):
     reason: str
     at: float
     shown_arguments: str = ""
+    omitted: int = 0
+
+
+def reason_of_loss(error: ClientError) -> str:
+    """Say why work is listed whose error nobody has received."""
+    if error.error == "not_found":
+        return "an object that it needs is gone"
+    return f"it ended with `{error.error}`, and nothing awaited it"
 
 
 class DiscardedWork:
@@ -52,15 +64,22 @@ class DiscardedWork:
         if self._dispatcher.level < FeatureLevel.UPDATES:
             return  # the previous release would not erase a user from the record
         users = self._by_method.setdefault(failure.method, {})
-        if len(users) >= DISCARDED_PER_METHOD:  # one player's flood must not displace the others
-            ((flooder, _),) = Counter(users.values()).most_common(1)
-            self.dismiss(next(oid for oid, user in users.items() if user == flooder))
+        omitted = self._displace(users) if len(users) >= DISCARDED_PER_METHOD else 0
         shown = format_arguments(self._dispatcher.plugins, failure.method, arguments)
         oid, now = self._objects.allocate(self._partition), self._objects.turn.now
-        self._objects.put(
-            oid, Discarded(kind=kind, failure=failure, reason=reason, at=now, shown_arguments=shown)
+        record = Discarded(
+            kind=kind, failure=failure, reason=reason, at=now, shown_arguments=shown, omitted=omitted
         )
+        self._objects.put(oid, record)
         users[oid] = failure.user
+
+    def _displace(self, users: dict[int, int]) -> int:
+        """Delete one of these records, and return how many losses it stood for."""
+        ((flooder, _),) = Counter(users.values()).most_common(1)  # a flood must not displace other players
+        oldest = next(oid for oid, user in users.items() if user == flooder)
+        record = self._objects.get(oldest, Discarded)
+        self.dismiss(oldest)
+        return 1 if record is None else 1 + record.omitted
 
     def __contains__(self, oid: int) -> bool:
         return any(oid in users for users in self._by_method.values())
@@ -85,8 +104,9 @@ class DiscardedWork:
             if (record := self._objects.get(oid, Discarded)) is not None:
                 yield replace(
                     record.failure.describe(oid, record.kind),
-                    object_name=self._dispatcher.user_name(record.failure.target) or "",
+                    object_name=self._dispatcher.shown_name(record.failure.target),
                     discarded=record.reason,
                     discarded_at=record.at,
                     arguments=record.shown_arguments,
+                    omitted=record.omitted,
                 )

@@ -9,7 +9,7 @@ of endless loops cannot occupy the worker.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Hashable, Iterator
 from heapq import heappop, heappush
 from itertools import count
@@ -59,6 +59,9 @@ class Retries:
     def __init__(self, turn: TurnBuilder) -> None:
         self.due = inf
         self.parked = 0
+        self.visit_bytes: Counter[str] = Counter()
+        """By method, the size of the failed runs of `ctx.each`."""
+        self.parked_visit_bytes: Counter[str] = Counter()
         self.backlog = Backlog()
         self.order = CallOrder()
         self.entries: dict[Hashable, Entry] = {}
@@ -132,6 +135,10 @@ class Retries:
     def _count(self, entry: Entry, sign: int) -> None:
         failure = entry.failure
         self.parked += sign * failure.is_parked
+        if failure.is_visit:
+            self.visit_bytes[failure.method] += sign * entry.size
+            if failure.is_parked:
+                self.parked_visit_bytes[failure.method] += sign * entry.size
         self.backlog.count(entry.owner, failure.method, sign * entry.size, is_user=bool(failure.user))
 
     def of_target(self, target: int) -> list[Entry]:

@@ -7,10 +7,11 @@ sensitive field.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import islice
 from typing import Any, Final
 
 from connserver.protocol.annotations import Choice, ListOf, Primitive, Record, Type
-from partition.kernel.handlers.arguments import NAME_ARGUMENT
+from partition.kernel.handlers.arguments import NAME_ARGUMENT, RESULT, Signature
 from partition.kernel.handlers.methods import MethodTable
 from partition.objects.schema.masking import MASK
 
@@ -22,12 +23,32 @@ def format_arguments(plugins: MethodTable, name: str, arguments: Mapping[str, An
     """Return the arguments of the method with this name, such as `gold=7, note=(hidden)`."""
     hidden, method = {field for _, field in plugins.kinds.sensitive_fields()}, plugins.called(name)
     types = {each.name: each.declared for each in method.signature.parameters} if method else {}
-    text = ", ".join(
-        f"{key}={MASK if key in hidden else _shown(value, types.get(key))}"
+    shown = {
+        key: MASK if key in hidden else _shown(value, types.get(key))
         for key, value in arguments.items()
         if key != NAME_ARGUMENT
-    )
+    }
+    if method and method.signature.takes_result and RESULT in arguments:
+        shown[RESULT] = _shown_result(plugins, method.signature, arguments[RESULT], hidden)
+    text = ", ".join(f"{key}={value}" for key, value in shown.items())
     return text if len(text) <= MAX_CHARS else f"{text[:MAX_CHARS]}…"
+
+
+def _shown_result(plugins: MethodTable, then: Signature, value: Any, hidden: set[str]) -> str:
+    declared = then.result.declared if then.result else None
+    if isinstance(value, dict) and list(value) == [RESULT]:
+        value = value[RESULT]
+    if not isinstance(value, dict) or isinstance(declared, Record):
+        return _shown(value, declared)
+    # A key can be a player's name or a token, unless the game has a field or parameter of that name.
+    known = {name for kind in plugins.kinds.by_name.values() for name in kind.fields}
+    known.update(parameter.name for parameter in then.parameters)
+    members = []
+    for key in islice(value, MAX_ITEMS):
+        name = key if key in known else MASK
+        member = MASK if key in hidden else _shown(value[key], None)
+        members.append(f"{name}={member}")
+    return f"({', '.join(members)})"
 
 
 def _shown(value: Any, declared: Type | None) -> str:

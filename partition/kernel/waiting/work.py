@@ -29,6 +29,7 @@ class Failure(Record, omit_defaults=True):
     """The `count`th failure in a row of `method` on the object `target`, for the user with this `name`.
 
     A call with a `count` of 0 has not run yet, but is queued. For `sender` and `position`, see `call_order`.
+    For `is_visit`, see `CallObject`.
     """
 
     method: str
@@ -41,6 +42,7 @@ class Failure(Record, omit_defaults=True):
     borrowed: tuple[int, ...] = ()
     sender: int = 0
     position: int = 0
+    is_visit: bool = False
 
     @property
     def pair(self) -> tuple[int, int]:

@@ -181,11 +181,10 @@ VOLATILE = {"crash": "done or nothing"}  # it is only in memory until it runs
 WAITS = {"chunk outage": "done"}  # nothing would repeat it
 SKIPPED = dict.fromkeys(("lent neighbor", "remote chunk", "long loan"), "nothing")  # its room cannot wait
 NO_STATE = {"new state": "nothing"}  # a room's input is skipped, even with one group
-# Its last attempt gets one retry here, because the clock advances in whole seconds.
-REMOVED = {"timeouts": "7x nothing", "exception": "2x nothing"}  # a later user must not inherit the avatar
 COUNTED = {  # the result of a sweep has only counts
-    "timeouts": "5x failed",
-    **dict.fromkeys(("exception", "refusal"), "1x failed"),
+    "timeouts": "5x parked+failed > done+failed",
+    "exception": "1x parked+failed > done+failed",
+    "refusal": "1x failed",
     "deleted target": "ok",
     "deleted retry": "failed",
 }
@@ -240,7 +239,7 @@ HANDLERS = {
     "room on_leave": Handler(STORED, "room", leave),
     "room on_end": Handler(STORED, "room", lambda s: s.on_target(lambda ctx, me: ctx.room().close())),
     "avatar on_leave": Handler(STORED, "avatar", lambda s: s.player.start("room.leave", room=LAND)),
-    "avatar on_delete": Handler(STORED, "avatar", Scene.delete_target, differs=DELETES | REMOVED),
+    "avatar on_delete": Handler(STORED, "avatar", Scene.delete_target, differs=DELETES),
     "profile": Handler(STORED, "user", update_profile),
     "room input": Handler(
         DROPPED, "room", lambda s: s.player.input("hall.press", room=HALL), differs=SKIPPED | NO_STATE
