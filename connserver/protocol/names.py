@@ -41,6 +41,7 @@ TOMBSTONE: Final = "tombstone"
 ID.
 """
 TAKE_ACCOUNT_NAME: Final = "take-name"
+ASSIGN_ACCOUNT_NAME: Final = "assign-name"
 RESET_PASSWORD: Final = "reset"
 ACCOUNT_NAME_KIND: Final = "name"
 """The suffixes of the methods and the kind by which `cs-cluster user` finds `connserver.parts.Accounts`."""

@@ -1,17 +1,18 @@
-"""Finds players by the names that they registered with `Accounts`, which differ from their login names."""
+"""Finds and assigns the names that players register with `Accounts`, which differ from their login names."""
 
 from __future__ import annotations
 
+import secrets
 from dataclasses import dataclass
 
 from connserver.admin.client import Admin
-from connserver.admin.methods import find_parts, part_name
+from connserver.admin.methods import call_method, find_parts, part_name
 from connserver.auth.player_keys import is_player_name
 from connserver.cluster.admin_api.objects import GetObject, ListObjects, StoredObject
-from connserver.errors import NotFound
+from connserver.errors import ClusterError, NotFound
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.names import ACCOUNT_NAME_KIND, TAKE_ACCOUNT_NAME, folded
+from connserver.protocol.names import ACCOUNT_NAME_KIND, ASSIGN_ACCOUNT_NAME, TAKE_ACCOUNT_NAME, folded
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,20 @@ def account_of(admin: Admin, user: str) -> Account | None:
             if (account := _account(part, stored)).user == user:
                 return account
     return None
+
+
+def register_account(admin: Admin, user: str, account_name: str = "") -> Account:
+    """Give a user who has no account name this one, or a random one. It has no password yet."""
+    parts = find_parts(admin, admin.group_of("user", user), ASSIGN_ACCOUNT_NAME)
+    if not parts:
+        raise ClusterError(
+            f"{user} has no password, and cannot get one: the game must use `Accounts`, and all nodes must "
+            "run ConnServer 0.8.0 or later"
+        )
+    name = folded(account_name) if account_name else f"guest-{secrets.token_hex(4)}"
+    method = f"{parts[0]}.{ASSIGN_ACCOUNT_NAME}"
+    call_method(admin, named_id("user", user), method, {"name": name}, awaits_reply=True)
+    return Account(parts[0], name, user)
 
 
 def _account(part: str, stored: StoredObject) -> Account:

@@ -19,7 +19,7 @@ from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Limit, Name, Text, operation
 from connserver.admin.paging import FIRST_PAGE, PAGE_TIMEOUT_S, read_page
-from connserver.admin.players.accounts import account_of, find_account
+from connserver.admin.players.accounts import account_of, find_account, register_account
 from connserver.admin.players.names import (
     AmbiguousName,
     NameScan,
@@ -39,7 +39,7 @@ from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
 from connserver.errors import ClusterError, NotFound
 from connserver.limits import USER_NAME_CHARS
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.names import RESET_PASSWORD, name_forms, search_form
+from connserver.protocol.names import RESET_PASSWORD, folded, name_forms, search_form
 
 DAY_S: Final = 86_400
 _parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullmatch
@@ -270,9 +270,14 @@ def change_roles(
     return GrantedRoles(name, result.roles, result.known)
 
 
-@operation("user.reset-password", OPERATOR, Effect.DISRUPTS, in_console=False)
-def reset_password(admin: Admin, user: Name, keep_identities: bool = False) -> NewPassword:
-    """Give an account a random password, and sign out its devices. An account name takes precedence here."""
+@operation("user.reset-password", OPERATOR, Effect.DISRUPTS)
+def reset_password(
+    admin: Admin, user: Name, keep_identities: bool = False, account_name: Text = ""
+) -> NewPassword:
+    """Give an account a random password, and sign out its devices. An account name takes precedence here.
+
+    A player who has not registered gets `account_name`, or else a random one.
+    """
     account = find_account(admin, user)
     if account is None:
         roles = change_roles.function(admin, user)
@@ -282,8 +287,12 @@ def reset_password(admin: Admin, user: Name, keep_identities: bool = False) -> N
                 "list --search TEXT`"
             )
         account = account_of(admin, roles.user)
-    if account is None:
-        raise ClusterError(f"{user} has no password: the player has not registered an account name")
+        if account is None:
+            account = register_account(admin, roles.user, account_name)
+    if account_name and folded(account_name) != account.name:
+        raise ClusterError(
+            f"{account.user} is registered as {account.name}, which cannot change; omit the new account name"
+        )
     method, fields = f"{account.part}.{RESET_PASSWORD}", {"keep_identities": keep_identities}
     reply = parse_reply(call_method(admin, account.oid, method, fields), _ResetReply)
     return NewPassword(account.user, account.name, reply.signed_out, reply.password)

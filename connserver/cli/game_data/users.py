@@ -145,25 +145,35 @@ def role_command(
     is_flag=True,
     help="Keep linked identities and the e-mail address. Use this only if the account was not stolen.",
 )
+@click.option(
+    "--account-name",
+    metavar="NAME",
+    default="",
+    help="The account name for a player who has none, such as a guest. Default: a random one.",
+)
 @login_option
 @json_option
 @click.pass_context
 def reset_password_command(
-    context: click.Context, name: str, keep_identities: bool, is_login: bool, as_json: bool
+    context: click.Context, name: str, keep_identities: bool, account_name: str, is_login: bool, as_json: bool
 ) -> None:
-    """Give account NAME a new random password, and print it.
+    """Give player NAME a new random password, and print it.
 
     For games that use `Accounts`. All of the player's devices are signed out, and identities and the e-mail
     address are unlinked because a thief may have added them. The password expires unless it is used within
     seven days. Make sure that its recipient owns the account.
 
+    A player who has never registered, such as a guest who has lost their device key, also gets an account
+    name.
+
     \b
-    Example:
+    Examples:
       cs-cluster user reset-password alice
+      cs-cluster user reset-password LOGIN_NAME --account-name bob
     """
     with admin(context) as cluster:
         name = choose_user(cluster, name, is_login=is_login, harms=True, is_irreversible=True)
-        reset = reset_password(cluster, name, keep_identities)
+        reset = reset_password(cluster, name, keep_identities, account_name)
     if not reset.signed_out:
         echo(
             "warning: the player's devices can still log in, because the cluster's upgrade is not finished; "
@@ -176,6 +186,7 @@ def reset_password_command(
     if reset.signed_out:
         unlinked = "" if keep_identities else " and identities are unlinked, including any e-mail address"
         echo(f"{reset.account} ({reset.user}): all devices are signed out{unlinked}", err=True)
+    echo(f"the player signs in with the account name {reset.account} and this password:", err=True)
     echo(reset.password)
 
 

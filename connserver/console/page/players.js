@@ -66,6 +66,29 @@ const Roles = ({ user, roles, refresh }) => {
     </section>`;
 };
 
+const ResetPassword = ({ user, account, refresh }) => {
+  const name = { name: "account_name", title: "Account name", hint: "This player has none yet. Leave it empty for a random one." };
+  const identities = {
+    name: "identities",
+    title: "Linked identities and e-mail address",
+    kind: [["unlink", "Unlink them, because a thief may have added them"], ["keep", "Keep them"]],
+    value: "unlink",
+  };
+  const ask = {
+    title: `Give ${user} a new password?`,
+    text: "This signs out all of the player's devices. Make sure that the recipient owns the account.",
+    button: "Create password",
+    fields: account ? [identities] : [name, identities],
+    read: (typed) => ({ account_name: typed.account_name?.trim() ?? "", keep_identities: typed.identities === "keep" }),
+  };
+  // A notice with a link stays until it is closed, which leaves time to copy the password.
+  const done = (reset) => [
+    `Account name \`${reset.account}\`, password \`${reset.password}\`. It is shown only once, and must be used within seven days.`,
+    ["Show player", to(["players", user])],
+  ];
+  return html`<${ActionButton} operation="user.reset-password" with=${{ user }} ask=${ask} done=${done} then=${refresh}>Reset password…<//>`;
+};
+
 const Export = ({ user }) => {
   const save = (data) => {
     const href = URL.createObjectURL(new Blob([JSON.stringify(data, null, 2)], { type: "application/json" }));
@@ -110,6 +133,7 @@ const PlayerPage = ({ details, refresh }) => {
       <${Kick} user=${user} refresh=${refresh} />
       <${Penalties} user=${user} refresh=${refresh} />
       ${may("undo.run") && html`<a class="button" href=${to(["undo"], { user })}>Undo…</a>`}
+      <${ResetPassword} user=${user} account=${account} refresh=${refresh} />
       <${Export} user=${user} />
       <${Delete} user=${user} />
     </p>

@@ -37,7 +37,7 @@ from connserver.parts.passwords import (
     new_scheme,
     raise_if_wrong,
 )
-from connserver.protocol.names import folded
+from connserver.protocol.names import ASSIGN_ACCOUNT_NAME, folded
 
 WRONG_CREDENTIALS: Final = "the name or the password is wrong"
 
@@ -92,6 +92,16 @@ class PasswordSignIn(Part):
     def _claim_name(self, ctx: Context, me: Object, result: Result, name: str, schemes: list[str]) -> Reply:
         (proof,) = value_of(result)
         device = calling_device(ctx)  # the session may have ended during hashing, with a sign-out or deletion
+        return self._request_name(ctx, me, name, proof=proof, scheme=schemes[0], device=device_tag(device))
+
+    @part.internal(ASSIGN_ACCOUNT_NAME)
+    def _assign_name(self, ctx: Context, me: Object, name: str) -> Reply:
+        """Register a name for an operator. No password matches it until the operator resets that."""
+        return self._request_name(ctx, me, checked_name(name), proof=b"", scheme="", device="")
+
+    def _request_name(
+        self, ctx: Context, me: Object, name: str, *, proof: bytes, scheme: str, device: str
+    ) -> Reply:
         self._require_unregistered(ctx, me)  # another tab may have registered first
         self._records.ensure(ctx, me).name = name
         return ctx.call(
@@ -100,8 +110,8 @@ class PasswordSignIn(Part):
             then=self._finish_registration,
             player=me.named,
             proof=sensitive(proof),
-            scheme=sensitive(schemes[0]),
-            device=device_tag(device),
+            scheme=sensitive(scheme),
+            device=device,
             name=name,
         )
 

@@ -313,6 +313,12 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
             (BEGIN, "anna", "operator", "session.kick", {"user": "ben"}, ""),
         )
     },
+    "user.reset-password": lambda _: {
+        "user": "ann",
+        "account": "ann",
+        "signed_out": True,
+        "password": "x7Kq",
+    },
     "session.kick": lambda _: {"sessions": 1},
     "object.put": lambda _: {"oid": f"{7:016x}"},
     "object.delete": lambda _: {},

@@ -87,6 +87,13 @@ def test_the_page_starts_although_files_fail_to_load(tab: Tab, console: CannedCo
 
 
 ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]] = [
+    (
+        "players/ann",
+        ["Reset password…", "Create password"],
+        "user.reset-password",
+        {"user": "ann", "account_name": "", "keep_identities": False},
+        "x7Kq",
+    ),
     ("players/ann", ["Kick…", "Kick ann"], "session.kick", {"user": "ann"}, "ann was logged out"),
     (
         "players/ann",

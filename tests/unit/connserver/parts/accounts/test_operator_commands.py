@@ -8,6 +8,7 @@ import pytest
 
 from connserver.admin.methods import call_named
 from connserver.admin.objects import call_object, list_objects
+from connserver.admin.players.accounts import register_account
 from connserver.admin.players.moderation import ban_user
 from connserver.admin.players.sessions import all_sessions
 from connserver.admin.players.users import change_roles, get_user, list_users, reset_password
@@ -136,9 +137,45 @@ def test_a_generated_password_expires_unless_it_is_used(world: TestWorld) -> Non
     assert [enter(world, "tablet", name, passwords[name]) for name in users] == [users["ann"], "wrong"]
 
 
+@pytest.mark.parametrize("account_name", ["", "Mira"])
+def test_a_reset_returns_a_guests_account(world: TestWorld, account_name: str) -> None:
+    guest = open_as(world, "lost")
+    reset = reset_password(operator(world), guest.user, account_name=account_name)
+    assert not can_open(world, "lost", guest.user)
+    assert enter(world, "phone", account_name or reset.account, reset.password) == guest.user
+    world.advance(100 * DAY_S)  # a guest would expire
+    assert ask(world, open_as(world, "phone", guest.user), "show")["name"] == reset.account
+
+
+def test_a_player_with_only_an_identity_gets_a_password_too(world: TestWorld) -> None:
+    ann = open_as(world, "ann")
+    connect(world, ann, "ann")
+    reset = reset_password(operator(world), ann.user, keep_identities=True)
+    assert enter(world, "phone", reset.account, reset.password) == ann.user
+    assert connect(world, open_as(world, "tablet"), "ann") == ann.user
+
+
+@pytest.mark.parametrize(("name", "problem"), [("Ann", "ann is taken"), (" ", "visible characters")])
+def test_a_refused_account_name_changes_nobody(world: TestWorld, name: str, problem: str) -> None:
+    ann = register(world, "ann")
+    guest = open_as(world, "guest")
+    with pytest.raises(ClusterError, match=problem):
+        reset_password(operator(world), guest.user, account_name=name)
+    assert ask(world, guest, "show")["name"] == ""
+    assert enter(world, "phone", "ann") == ann.user
+
+
+def test_a_guests_interrupted_reset_admits_nobody_and_can_be_repeated(world: TestWorld) -> None:
+    guest = open_as(world, "guest")
+    register_account(operator(world), guest.user, "mira")
+    assert [enter(world, "phone", "mira", guess) for guess in ("", PASSWORD)] == ["wrong", "wrong"]
+    reset = reset_password(operator(world), guest.user, account_name="mira")
+    assert enter(world, "phone", "mira", reset.password) == guest.user
+
+
 def test_a_reset_says_what_it_cannot_do(world: TestWorld) -> None:
-    with pytest.raises(ClusterError, match="has no password"):
-        reset_password(operator(world), open_as(world, "guest").user)
+    with pytest.raises(ClusterError, match="is registered as bob, which cannot change"):
+        reset_password(operator(world), register(world, "bob").user, account_name="robert")
     world._cluster.set_level(FeatureLevel.SPLIT)
     ann = register(world, "ann")
     reset = reset_password(operator(world), "ann")
