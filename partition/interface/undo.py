@@ -23,6 +23,7 @@ from partition.features.undo.steps import (
     without_zone,
 )
 from partition.features.undo.tiles import reversed_tiles
+from partition.features.worlds.records import AvatarDeletion
 from partition.kernel.calls import Continuation
 from partition.kernel.system_objects import records_in
 from partition.messages.operations import Reversal
@@ -62,9 +63,12 @@ def erasing_actions(history: _Snapshot) -> set[UUID]:
 
 def unfinished_actions(history: _Snapshot) -> set[UUID]:
     """Return the actions with a job or a `ctx.each`, or with a call, `then` or write-back still to run."""
-    images = history.all_images((*KINDS, Continuation.KIND, JobState.KIND, StoredSweep.KIND))
+    images = history.all_images(
+        (*KINDS, Continuation.KIND, JobState.KIND, StoredSweep.KIND, AvatarDeletion.KIND)
+    )
     callers = [caller_of(operation) for operation in InFlight(images, history.groups).operations]
     callers += (continuation.caller for continuation in records_in(images, Continuation))
     callers += (job.caller for job in records_in(images, JobState))
     callers += (sweep.caller for sweep in records_in(images, StoredSweep))
+    callers += (deletion.caller for deletion in records_in(images, AvatarDeletion))
     return {UUID(bytes=caller.action) for caller in callers if caller is not None and caller.action}

@@ -144,8 +144,18 @@ class Timers:
                 method = sys.intern(method)  # or a new primary would need more memory than the former
             except (KeyError, TypeError):
                 continue  # damaged
-            repeats = stored.get("every_s", 0.0), "in_period" in stored
-            self._index(Timer(oid, target, name, method, due, arguments, *repeats, stored.get("lineage", 0)))
+            timer = Timer(
+                oid=oid,
+                target=target,
+                name=name,
+                method=method,
+                due=due,
+                arguments=arguments,
+                every_s=stored.get("every_s", 0.0),
+                in_period="in_period" in stored,
+                lineage=stored.get("lineage", 0),
+            )
+            self._index(timer)
             heapq.heappush(self._queue, (due, oid))
         del self._unread[partition]
         self._idle.discard(partition)

@@ -12,6 +12,8 @@ from connserver.admin.plugins import change
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.scheduling.rewrites import Rewrites
+from partition.features.worlds.avatar_deletions import AvatarDeletions
+from partition.kernel.executor import Executor
 from partition.objects.store import Store
 from partition.versions.compatibility.pending_work import WorkScan
 
@@ -45,6 +47,10 @@ MUTATIONS = {
     "results_matched_by_shape": Mutation(
         (WorkScan, "_problems_of_results", _try_every_then), "a declared update is refused"
     ),
+    "erasure_ignores_avatar": Mutation(
+        (AvatarDeletions, "worlds_of", lambda *_: []), "does not wait for an avatar"
+    ),
+    "losses_not_listed": Mutation((Executor, "list_lost", lambda *_, **__: None), "lost in silence"),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
 }
 

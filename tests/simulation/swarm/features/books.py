@@ -12,8 +12,17 @@ from tests.simulation.swarm.players import Player
 from tests.simulation.swarm.stored import HOLDERS, Stored
 from tests.simulation.whole.bots import SentRequest
 
-IN_FLIGHT = ("cs.parcel", "cs.loan", "cs.waiting", "cs.call", "cs.job", "cs.sweep", "cs.erasure")
-GAME_TIMERS = ("swarm.ring", ".pay_wage", "swarm.expire", ".roll", ".decay", "table.finish")
+IN_FLIGHT = (
+    "cs.parcel",
+    "cs.loan",
+    "cs.waiting",
+    "cs.call",
+    "cs.job",
+    "cs.sweep",
+    "cs.erasure",
+    "cs.entity.deletion",
+)
+GAME_TIMERS = ("swarm.ring", "swarm.arrive", ".pay_wage", "swarm.expire", ".roll", ".decay", "table.finish")
 """The game's own timers all end. Those of the parts do not."""
 UNKNOWN_OUTCOMES = ("session_expired", "id_expired")
 

@@ -18,7 +18,12 @@ from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.whole.processes import Process
 
 FAULTY_S = 0.8
-EXPECTED_INCIDENTS = (INJECTED, " will not run ", "has ended: there is no player")
+EXPECTED_INCIDENTS = (
+    INJECTED,
+    " will not run ",
+    "has ended: there is no player",
+    r"swarm\.regret .* refused with",
+)
 """Work is discarded when its object is deleted. The books show whether that has lost anything."""
 
 
@@ -45,6 +50,10 @@ class Handlers(Feature):
     @action(0.7)
     def fail(self, turn: Turn) -> None:
         self._faults = HandlerFaults(0.05, 0.2, turn.dice)
+        self._faulty_until = self.world.now + FAULTY_S
+
+    def break_handler(self, name: str) -> None:
+        self._faults = HandlerFaults(0, 1, 0, name)
         self._faulty_until = self.world.now + FAULTY_S
 
     def end_faults(self) -> None:

@@ -1,15 +1,13 @@
-"""Calls, timers, jobs and sweeps. Whatever a committed request has begun, ends exactly once."""
+"""Calls, timers, jobs and sweeps. Whatever a committed request has begun, ends exactly once or is listed."""
 
 from __future__ import annotations
-
-from collections import Counter
 
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.features.trades import pick_holder
 from tests.simulation.swarm.stored import Fields, Stored
 
-PROMISES = (".call", ".ask", ".timer", ".job", ".sweep")
+PROMISES = (".call", ".ask", ".timer", ".march", ".order", ".job", ".sweep")
 """The methods of users and of avatars that stamp `KEY.end` later."""
 
 
@@ -26,6 +24,14 @@ class Promises(Feature):
     def timer(self, turn: Turn) -> None:
         turn.send("promises.timer", to=turn.pick(self.run.players).ref)
 
+    @action(4)
+    def march(self, turn: Turn) -> None:
+        turn.send("promises.march", to=turn.pick(self.run.players).ref)
+
+    @action(2)
+    def refuse_late(self, turn: Turn) -> None:
+        turn.send("promises.order", to=turn.pick(self.run.players).ref)
+
     @action(8)
     def job(self, turn: Turn) -> None:
         turn.send(turn.pick(("promises.job", "promises.job", "promises.thread")))
@@ -38,14 +44,21 @@ class Promises(Feature):
         erased = {player.ref for player in self.run.players if player.name in self.run.erased}
         for player in self.run.players:
             for message in (request.message for request in player.asked):
-                if message["msg"].endswith(PROMISES) and erased.isdisjoint((player.ref, message.get("to"))):
-                    self._check_promise(message, stored.tickets, erased)
+                if message["msg"].endswith(PROMISES) and player.ref not in erased:
+                    self._check_promise(message, stored, erased)
 
-    def _check_promise(self, message: Fields, tickets: Counter[str], erased: set[str]) -> None:
+    def _check_promise(self, message: Fields, stored: Stored, erased: set[str]) -> None:
         key = message["key"]
-        require(
-            tickets[key] == tickets[f"{key}.end"], "promised work is lost or unasked", message, tickets[key]
-        )
+        tickets = stored.tickets
+        ends = tickets[f"{key}.end"]
+        if tickets[key] and not ends:
+            lost = [each.get("shown_arguments", "").split(", ") for each in stored.all("cs.discarded")]
+            is_listed = any(f"dice={message['dice']}" in arguments for arguments in lost)
+            require(is_listed, "promised work is lost in silence", message)
+            may_be_lost = message["msg"] == "promises.order" or message.get("to") in erased
+            require(may_be_lost, "promised work is discarded", message)
+        else:
+            require(tickets[key] == ends, "work is unasked", message, tickets[key])
         if message["msg"] == "promises.sweep" and tickets[f"{key}.complete"]:
             missed = {each.ref for each in self.run.players if not tickets[f"{key}.visit.{each.ref}"]}
             require(missed <= erased, "a sweep has missed an object", message, missed)

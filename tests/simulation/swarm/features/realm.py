@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from connserver.admin.players import privacy
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
+from tests.simulation.swarm.features.handlers import Handlers
 from tests.simulation.swarm.features.trades import pick_holder
 from tests.simulation.swarm.players import REALM, Player
 from tests.simulation.swarm.stored import Stored
@@ -20,8 +22,7 @@ class Realm(Feature):
 
     def _enter(self, player: Player) -> bool:
         """Return whether a player is in the world, and otherwise begin to join it."""
-        # An erasure does not wait until the avatar is deleted, so players who may be erased have none.
-        if not player.is_in_realm and not player.is_erasable:
+        if not player.is_in_realm:
             player.join(REALM, chunks=True)
         return player.is_in_realm
 
@@ -90,6 +91,22 @@ class Realm(Feature):
     @action(4)
     def job(self, turn: Turn) -> None:
         self._send(turn, turn.pick(("job", "job", "sweep")))
+
+    @action(1, blocks=True)
+    def erase_hero(self, turn: Turn) -> None:
+        player = turn.pick([player for player in self.run.players if player.is_erasable])
+        self._enter(player)
+        self.run.scripts.sleep(0.2)
+        if turn.dice % 2:
+            self.run.feature(Handlers).break_handler("swarm.hero.on_delete")
+        self.run.erased.add(player.name)
+        privacy.erase_user(self.admin, player.name, timeout_s=0)
+        for _ in range(5):
+            self.run.scripts.sleep(0.1)
+            stored = self.run.stored()
+            locked_out = [each["name"] for each in stored.all("cs.erasure") if each.get("phase") == "objects"]
+            for deletion in stored.all("cs.entity.deletion"):
+                require(deletion["name"] in locked_out, "an erasure does not wait for an avatar", deletion)
 
     def repair(self) -> None:
         for player in self.run.players:

@@ -69,17 +69,54 @@ def reported(ctx: Context, me: Holder, result: Result, to: Ref[Holder], key: str
 def timer(ctx: Context, me: Player, to: Ref[Player], key: str, dice: int) -> None:
     stamp(me, key)
     delay = {"after_s" if dice % 3 else "every_s": 0.1 + dice % 17 / 10}
-    ctx.timer(key).set(ring, key=key, item=new_item(), payee=to if dice % 2 else None, **delay)
+    ctx.timer(key).set(ring, dice=dice, key=key, item=new_item(), payee=to if dice % 2 else None, **delay)
 
 
 @plugin.internal
-def ring(ctx: Context, me: Holder, key: str, item: Item, payee: Player | None = None) -> None:
+def ring(ctx: Context, me: Holder, dice: int, key: str, item: Item, payee: Player | None = None) -> None:
     verify_item(item)
     ctx.timer(key).cancel()
     stamp(me, f"{key}.end")
     if payee is not None:
         transfer(me, payee, 1)
         ctx.tell(payee, "promises.paid", key=key)
+
+
+@plugin.method("promises.march")
+def march(ctx: Context, me: Player, to: Ref[Player], key: str, dice: int) -> None:
+    stamp(me, key)
+    ctx.timer(key).set(arrive, after_s=dice % 17 / 10, dice=dice, host=to, key=key)
+
+
+@plugin.internal
+def arrive(ctx: Context, me: Player, dice: int, host: Player, key: str) -> None:
+    """Need another player, and start equal jobs, which must have different IDs."""
+    stamp(me, f"{key}.end")
+    for _ in range(2):
+        ctx.background(announce, then=announced)
+
+
+@plugin.background(durable=True)
+def announce() -> None:
+    pass
+
+
+@plugin.internal
+def announced(ctx: Context, me: Player, result: Result, job_id: str) -> None:
+    stamp(me, f"job.{job_id}")
+
+
+@plugin.method("promises.order")
+def order(ctx: Context, me: Player, to: Ref[Player], key: str, dice: int) -> None:
+    stamp(me, key)
+    ctx.call(to, visit, then=regret, dice=dice, key=key)
+
+
+@plugin.internal
+def regret(ctx: Context, me: Player, result: Result, dice: int, key: str) -> None:
+    if result.ok:
+        raise Refused("regretted")
+    stamp(me, f"{key}.end")
 
 
 @plugin.method("promises.job")
@@ -133,5 +170,5 @@ def visit(ctx: Context, me: Holder, key: str) -> None:
 @plugin.internal
 def swept(ctx: Context, me: Holder, result: Result, key: str) -> None:
     stamp(me, f"{key}.end")
-    if result.ok and not result.value.get("failed"):
+    if result.ok:
         stamp(me, f"{key}.complete")

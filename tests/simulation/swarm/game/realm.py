@@ -141,6 +141,9 @@ class Hero(Avatar, Holder):
     def on_enter_area(self, ctx: Context, area: MapObject) -> None:
         self.wounds = 0
 
+    def on_delete(self, ctx: Context) -> None:
+        leave_to_vault(ctx, self)
+
     def require_land(self) -> None:
         """Keep gold out of instances, which are reset."""
         if self.map != "land":
