@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Set
 from concurrent.futures import Future
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any
@@ -131,6 +131,7 @@ PATCHES = [
     (dry_load, "assemble", _assemble),
     (version_manager, "declarations_of", _declarations_of),
     (scan, "declarations_of", _declarations_of),
+    (Declarations, "unpack", staticmethod(lru_cache(maxsize=16)(Declarations.unpack))),
     (scan, "compare", _compare),
     (system, "set_memory_limit", lambda limit: None),
     (asyncio, "run_coroutine_threadsafe", _run_at_once),

@@ -68,6 +68,16 @@ class Community(Feature):
     def play_ranked(self, turn: Turn) -> None:
         turn.player.ask(turn.pick(("ranked.search",) * 4 + ("ranked.cancel", "ranked.rematch")))
 
+    @action(0.3, blocks=True)
+    def play_rematch(self, turn: Turn) -> None:
+        rivals = turn.player, turn.pick(self.run.players)
+        for player in rivals:
+            player.ask("ranked.search")
+        self.run.scripts.wait(lambda: turn.player.rooms_of("duel"), 2, every_s=0.1)
+        self.run.scripts.sleep(0.3)
+        for player in rivals:
+            player.ask("ranked.rematch")
+
     @action(1)
     def form_party(self, turn: Turn) -> None:
         friend = turn.pick(self.run.players)
