@@ -34,6 +34,8 @@ from partition.features.http.requests import HttpRequests
 from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.requests import InputRequests
 from partition.features.inputs.runs import InputRuns
+from partition.features.ledger.applying import Applying
+from partition.features.ledger.replay import Replayer
 from partition.features.rooms.services import RoomServices
 from partition.features.scheduling.scheduler import Scheduler
 from partition.features.search.searches import Searches
@@ -158,6 +160,9 @@ class Group:
         self._logins = WaitingLogins(
             core, self.session_services.logins, self.held, limits, self.request, background
         )
+        self.http = HttpRequests(core, self.session_services, self.people, self._http_answers)
+        self.applying = Applying(core, self.session_services, self.http.replays)
+        self.replayer = Replayer(core, self.applying)
         self.scheduler = Scheduler(
             core,
             sync=self.sync,
@@ -170,6 +175,7 @@ class Group:
             http_answers=self._http_answers,
             jobs=self.jobs,
             searches=self.searches,
+            replayer=self.replayer,
         )
         self.secrets = PluginSecrets(core.objects, core.first_partition, host.decrypt)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
@@ -185,7 +191,6 @@ class Group:
         self.client_calls = ClientCalls(
             builtins, self.held, self.input_replies, self.sync.initial_state_rates
         )
-        self.http = HttpRequests(core, self.session_services, self.people, self._http_answers)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self.background_work = BackgroundWork(core, self.people, background)
         dispatcher.serve(
@@ -210,7 +215,8 @@ class Group:
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
-            self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions,
+            self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
+            self.replayer,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
@@ -425,7 +431,10 @@ class Group:
         invalid.
         """
         with self.event():
-            self.session_services.roles.change(name, add, remove)
+            roles = self.session_services.roles
+            roles.change(name, add, remove)
+            if add or remove:
+                self.core.recording.roles(name, roles.of(named_id("user", name)))
             for session in self.sessions.of_user(named_id("user", name)):
                 if session.binding is not None:
                     # Rooms send each member the fields that its new roles may see.
@@ -434,6 +443,8 @@ class Group:
     def kick(self, user: int) -> int:
         """End all sessions of a user; returns how many there were."""
         with self.event():
+            if name := self.dispatcher.user_name(user):
+                self.core.recording.kick(name)
             return self.session_services.terminator.kick(user)
 
     def close_room(self, name: str, now: float) -> None:

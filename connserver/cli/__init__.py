@@ -72,6 +72,10 @@ SECTIONS: Final = {
             "connserver.cli.game_data.users",
             "Manage roles, tokens and bans; show, export or delete a user's data.",
         ),
+        "ledger": (
+            "connserver.cli.game_data.ledger",
+            "Find payments, bans and erasures, which outlast a restore.",
+        ),
         "purchase": (
             "connserver.cli.game_data.purchases",
             "List and recover paid purchases that no player has received.",

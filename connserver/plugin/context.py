@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar, overload
 
 from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
@@ -28,6 +28,7 @@ G = TypeVar("G", bound="GameState")
 Target = Object | Ref[Object] | str | int
 """Identifies an object: the object itself, a `Ref`, or its ID as an integer or 16 hex digits."""
 
+FactType: TypeAlias = Literal["payment", "refund", "ban", "mute", "access"]
 Callback = Callable[..., Any] | str
 """Identifies an internal method.
 
@@ -313,6 +314,18 @@ class Context(ABC):
         The user's sessions end, the user object is deleted, the `@plugin.on_delete` handlers run, and the
         user's data is removed from room histories and from the change history. A crash only delays this.
         """
+
+    def record(self, type: FactType, key: str, callback: Callback, /, **arguments: Any) -> None:
+        """Note in the [ledger](ledger.md) what this handler has done to `me`, so that it outlasts a restore.
+
+        After a restore to an earlier moment, the internal method `callback` runs on `me` with the
+        `arguments`, and must do it again. Webhooks and the built-in parts need no such call.
+
+        * `type`: `"payment"`, `"refund"`, `"ban"`, `"mute"`, or `"access"` for credentials and permissions.
+        * `key`: for a payment or a refund, its order number, which is recorded once. For the other types,
+          what was decided; a later record with this key replaces it.
+        """
+        raise NotImplementedError  # not abstract, because games' tests may have their own subclasses
 
     @abstractmethod
     def export_user(self, user: Object) -> dict[str, Any] | Reply:

@@ -45,6 +45,7 @@ class HttpRequest:
     * `target`: the path and query string, exactly as sent.
     * `headers`: the request headers, with lowercase names.
     * `body`: the raw body, for example for verifying a signature.
+    * `is_replay`: the [ledger](ledger.md#webhooks) repeats this request, so do not reject it for its age.
 
     Example:
 
@@ -58,6 +59,7 @@ class HttpRequest:
     target: str
     headers: Mapping[str, str] = field(default_factory=dict, hash=False)
     body: bytes = b""
+    is_replay: bool = field(default=False, kw_only=True)
 
     @property
     def path(self) -> str:

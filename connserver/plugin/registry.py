@@ -732,7 +732,7 @@ class Plugin:
           `Authorization: Bearer …` header.
 
         `key(request)` returns an idempotency key for requests that may be delivered more than once, such as a
-        payment ID. Within 30 days, the handler runs once per key, route and object, and duplicates receive
+        payment ID. The handler runs once per key, route and object, also after a restore. Duplicates get
         the stored response. Without `key`, an `Idempotency-Key` header has the same effect for one day. A
         failure is never stored: a retry runs again, and skips the steps that an earlier attempt committed.
 

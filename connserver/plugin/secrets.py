@@ -26,6 +26,7 @@ _UTF16_MARKS: Final = tuple(
 )
 
 _source: SecretSource | None = None
+_in_use: dict[str, str] = {}
 
 log = telemetry.get_logger(__name__)
 
@@ -59,6 +60,7 @@ def secret(name: str) -> str:
     value = (stored or _from_environment(name, os.environ.get(name, ""))).removeprefix("\ufeff")
     if value:  # anybody could sign with an empty key
         hide(value)
+        _in_use[name] = value
         return value
     if _source is None:
         raise SecretUnavailable(
@@ -69,6 +71,11 @@ def secret(name: str) -> str:
         f"the secret {name} is not set; run `cs-cluster secret set {name}`, or in a test pass "
         f"secrets={{{name!r}: …}} to TestWorld"
     )
+
+
+def secrets_in_use() -> dict[str, str]:
+    """Return the last value of each secret that a plugin has read in this process."""
+    return _in_use.copy()
 
 
 @lru_cache  # warns once

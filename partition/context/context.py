@@ -24,7 +24,18 @@ from connserver.limits import (
     USER_NAME_CHARS,
 )
 from connserver.plugin.checked_calls import checked_call
-from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer, Topology
+from connserver.plugin.context import (
+    Bot,
+    Callback,
+    Context,
+    FactType,
+    Log,
+    Objects,
+    Room,
+    Target,
+    Timer,
+    Topology,
+)
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.rooms import Member, RoomObject
 from connserver.plugin.state import GameState
@@ -39,6 +50,7 @@ from connserver.world.maps import TileMap
 from partition.context.entities import RunEntities
 from partition.context.environment import FAILED_CALLS, CallbackEnvironment, OnLog, People, TileUse, Zones
 from partition.context.exports import export_user
+from partition.context.facts import checked_fact
 from partition.context.notifications import has_no_answer
 from partition.context.objects import RunObjects
 from partition.context.return_values import reply_fields_of
@@ -420,7 +432,12 @@ class RunContext(Context):
 
     def erase_user(self, user: Object) -> None:
         self._require_user(user, "ctx.erase_user")
-        self.add(Erase(name=user.named))
+        self.add(Erase(name=user.named, handler=self.method.name))
+
+    def record(self, type: FactType, key: str, callback: Callback, /, **arguments: Any) -> None:
+        fact = checked_fact(self, type, key, self.plain_method(callback), arguments)
+        if self.level >= FeatureLevel.RESTORES:
+            self.add(fact)
 
     def export_user(self, user: Object) -> dict[str, Any] | Reply:
         self._require_user(user, "ctx.export_user")

@@ -9,6 +9,9 @@ from connserver.protocol.ids import Groups
 from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher, GroupOutcomes
 from partition.features.host import Host
+from partition.features.ledger.blanking import Blanking
+from partition.features.ledger.ledger import Ledger
+from partition.features.ledger.recording import Recording
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.stored_form import StoredRoom
 from partition.features.sessions.rejections import Rejections
@@ -82,6 +85,9 @@ class Core:
         self.timers = Timers(objects, executor.retries, dispatcher, self.scans)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = GroupOutcomes(executor, self.reply_sender, self.transients, self.timers, turn)
+        self.ledger = Ledger(objects, executor, self.router)
+        self.recording = Recording(self.ledger, self.outcomes)
+        self.blanking = Blanking(self.ledger, self.outcomes)
         self.calls = Calls(objects, self.router, self.outcomes)
         self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
         self.states = States(number, objects, self.outbox, self.outcomes, self.router)

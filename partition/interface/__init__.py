@@ -1,7 +1,7 @@
 """All that the tools may import from the worker. They reach a running one through the admin API instead.
 
 * `objects`, `worlds`, `history`: how to read what workers have stored.
-* `archive`, `rehearsal`, `sql_views`: work on a whole archive, for restores, deployments and the SQL views.
+* `archive`, `ledger`, `rehearsal`, `sql_views`: work on a whole archive, as restores and deployments do.
 * `plugins`, `plugin_check`: load plugins into the calling process.
 * `undo`, `exports`: the rules that both sides of these operations follow.
 

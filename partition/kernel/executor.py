@@ -473,8 +473,8 @@ class Executor:
             yield replace(
                 row,
                 borrows=bool(method and method.signature.borrows),
-                object_name=name,
-                arguments=format_arguments(self.dispatcher.plugins, row.method, arguments),
+                object_name=name or row.object_name,
+                arguments=row.arguments or format_arguments(self.dispatcher.plugins, row.method, arguments),
             )
 
     def _record_loss(self, work: Work, failure: Failure, reason: str) -> None:

@@ -78,7 +78,7 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
     )
 
 
-def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], dict[str, str | bool]]:
+def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], dict[str, str]]:
     """Build the function that extracts `{key, header, name}` from a request, omitting what is absent.
 
     `key` or `header` identifies the request, and `name` is the name of its target object.
@@ -99,7 +99,6 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], 
                 ctx.log.warning(text, traceback="".join(traceback.format_exception(error, limit=-3)))
             problem = f"has no {error}" if isinstance(error, MissingField) else "has an invalid value"
             raise ClientError("bad_argument", f"the request {problem}") from None
-        request.verified.update(watched.verified)
         if (identifier := _identifier(value)) is not None:
             return identifier
         if isinstance(value, str) or watched.contains(value):
@@ -111,8 +110,8 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], 
         require_consent(selector, value)
         raise TypeError(f"{declared.name}: `{role}` must return a string or a number, not {value!r}")
 
-    def choose(ctx: Context, request: TrackedRequest) -> dict[str, str | bool]:
-        choice: dict[str, str | bool] = {}
+    def choose(ctx: Context, request: TrackedRequest) -> dict[str, str]:
+        choice = request.selected
         if declared.key is not None:
             choice["key"] = select(ctx, declared.key, "key", request)
         elif request.method != "GET" and KEY_HEADER in request.headers:

@@ -8,6 +8,7 @@ import msgspec
 
 from connserver.errors import WireError
 from connserver.protocol.records import record_reader
+from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
 from partition.messages.operations import (
     ActAsBot,
     Answered,
@@ -93,6 +94,7 @@ Known: TypeAlias = (
     | RoomHook | ObjectDeleted | BacklogFull | SearchPartitions | Matches | CursorKeyWanted | CursorKey
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
+    | PlaceEntry | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
 )  # fmt: skip
 
 

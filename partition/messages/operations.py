@@ -581,9 +581,10 @@ class Undone(Operation, tag="undo.done"):
 
 
 class EraseUser(Operation, tag="erase"):
-    """`ctx.erase_user`: begin the erasure of a user."""
+    """`ctx.erase_user`: begin the erasure of a user. `source` is the calling handler."""
 
     name: str
+    source: str = "game"
 
 
 class EraseEvents(Operation, tag="erase.events"):

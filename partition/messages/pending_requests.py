@@ -36,7 +36,7 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A request and the destination of its reply. It is stored in continuations, so its encoding is fixed.
 
     `source` is (gateway boot, connection, sequence). `kept_s` is 0 for a session's request; for an HTTP
-    request it is the retention time of the answer, and `session` and `key` then form an `AnswerSlot`.
+    request it is the retention time of the answer, and `session` and `key` then form a `Slot`.
     `content` is a hash of the HTTP request, or 0 if a retry may differ. `new_user` is set if this HTTP
     request created the user object.
 

@@ -9,6 +9,7 @@ from connserver.protocol.records import pack_record, replace
 from partition.messages import operations as op
 from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
+from partition.messages.ledger_operations import PlaceEntry
 
 
 def receiver_of(operation: op.Operation) -> int | None:
@@ -72,7 +73,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.reversals[operation.at].oid
         case op.UndoTransaction():
             return operation.parts[operation.at].to.stored_id
-        case op.EraseEvents():
+        case op.EraseEvents() | PlaceEntry():
             return operation.first
         case op.Undone() | op.EventsErased():
             return operation.record

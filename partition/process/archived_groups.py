@@ -35,7 +35,11 @@ def regroup(
     drop_change_log(connection)
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
-    changes = regrouped(images, even_groups(begun), after, round_, is_split=is_split)
+    write_images(connection, regrouped(images, even_groups(begun), after, round_, is_split=is_split))
+
+
+def write_images(connection: BoundedConnection, changes: list[Image]) -> None:
+    """Change objects in `objects`, and delete those without data."""
     gone = [to_bigint(image.oid) for image in changes if image.data is None]
     connection.execute("DELETE FROM objects WHERE oid = ANY(%s)", (gone,))
     with connection.cursor() as cursor:

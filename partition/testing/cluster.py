@@ -35,6 +35,7 @@ from connserver.telemetry.lines import scrub
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.job_attempts import run_attempt
 from partition.features.dispatcher import Dispatcher, Observer
+from partition.features.ledger.merging import Merge
 from partition.features.sessions.auth.login_handlers import refuses_build
 from partition.group import Group
 from partition.kernel.crash_guard import NoCrashGuard
@@ -695,6 +696,35 @@ class Cluster:
         self.settle()
 
     # --- checkpoints ---
+
+    def load_backup(self, backup: Checkpoint, leave_out: list[str]) -> None:
+        """Do what `cs-cluster restore` does, up to the start of the groups. Time and the fakes go on."""
+        stored = {image.oid: image for images in backup.images for image in images}
+        merge = Merge(stored.values(), [image for group in self.groups for image in group.store], leave_out)
+        if merge.unused_selectors:
+            raise ValueError(f"{min(merge.unused_selectors)!r} matches nothing that would be applied again")
+        stored |= {image.oid: image for image in merge.changes(backup.groups)}
+        self._deploy(backup.plugins)
+        self._lose_globals()
+        self._gateway += 1
+        self._background.clear()
+        for client in self.clients.values():
+            client.connected = False
+        for number in self._ranges:
+            self.network.disconnect(number)
+        self._ranges = backup.groups
+        self._causes = [Causes.none() for _ in backup.groups]
+        self.groups[:] = [self.groups[0]] * len(backup.groups)
+        images = [image for image in stored.values() if image.data is not None]
+        for number in backup.groups:
+            self._replace(number, [image for image in images if backup.groups.of(image.oid) == number])
+        self._resend()
+        self.settle()
+
+    def finish_replay(self) -> None:
+        """Advance the clock until the ledger of a restore has been applied."""
+        while any(group.core.ledger.is_replaying for group in self.groups):
+            self.advance(TICK_S)
 
     def checkpoint(self) -> Checkpoint:
         """A copy of the current state."""

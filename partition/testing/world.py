@@ -37,7 +37,7 @@ from partition.features.administration.objects import put_object
 from partition.objects.references import oid_of
 from partition.testing import entities
 from partition.testing.client import Client, as_sent
-from partition.testing.cluster import Cluster, Crash
+from partition.testing.cluster import Checkpoint, Cluster, Crash
 from partition.testing.deployment import Deployment, Source
 from partition.testing.faults import Handler, HandlerFaults
 from partition.testing.gateway_checks import check_request, read_http_arguments
@@ -155,6 +155,7 @@ class TestWorld:
         A row has the handler's name in `method`, its `arguments`, `object`, `object_name`, `user` and
         `reason`. Its `kind` is `"timer"`, `"then"`, `"job"`, `"each"` for a paused `ctx.each`, `"deletion"`
         for an avatar's `on_delete`, or `"call"` for the rest. `use` runs all but jobs again.
+        A failed webhook has the kind `"payment"`, and stays until an attempt succeeds.
         """
         return [row for group in self._cluster.groups for row in group.executor.parked()]
 
@@ -406,6 +407,27 @@ class TestWorld:
             assert ann.call("room.send", room="lobby", text="still here")["status"] == 0
         """
         self._cluster.restart(seconds)
+
+    def backup(self) -> object:
+        """Return a copy of the game's data and plugins, for `restore`."""
+        return self._cluster.checkpoint()
+
+    def restore(self, backup: object, *leave_out: str) -> None:
+        """Return to a backup and apply the later [ledger](ledger.md), as `cs-cluster restore` does.
+
+        `leave_out` takes the values of `--leave-out`. All clients are disconnected, and the clock goes on.
+
+        Example:
+
+            backup = world.backup()
+            bob = world.login("newcomer")
+            world.restore(backup)
+            assert not bob.connected
+        """
+        if not isinstance(backup, Checkpoint):
+            raise TypeError("TestWorld.restore takes the result of TestWorld.backup")
+        self._cluster.load_backup(backup, list(leave_out))
+        self._cluster.finish_replay()
 
     def crash_after(self, step: int | str, *, gateway: bool = False) -> None:
         """Arrange for a worker to crash immediately after a future commit.

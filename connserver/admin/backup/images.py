@@ -37,6 +37,19 @@ def stored_images(
             raise backup.unreadable(table) from None
 
 
+def newest_images(
+    backup: BackupFile, show: Callable[[str], None], kinds: Collection[str] | None = None
+) -> Iterator[Image]:
+    """Yield the last image of each object, or of those of `kinds`. A deleted one may come without data."""
+    newer: dict[int, tuple[int, Image]] = {}
+    for image, round_ in stored_images(backup, show, kinds):
+        if image.oid not in newer and not round_:
+            yield image
+        elif image.oid not in newer or round_ > newer[image.oid][0]:
+            newer[image.oid] = round_, image
+    yield from (image for _, image in newer.values())
+
+
 def _decode_bytea(text: str) -> bytes:
     """Decode either format of `bytea_output`, which pg_dump leaves as the server has it."""
     if text.startswith("\\x"):

@@ -5,15 +5,18 @@ Loading is a single transaction, so partly loaded game data is never visible.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from connserver.admin.operations import ignore
 from connserver.errors import ClusterError
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 
 if TYPE_CHECKING:
+    from connserver.cluster.messages import Image
     from connserver.protocol.ids import Groups
     from connserver.storage.backup_file import BackupFile
+    from partition.interface.ledger import Merge
 
 DAY_MS: Final = 86_400_000
 BOUNDS: Final = Bounds(
@@ -78,13 +81,18 @@ def load_as(
     on_progress: Callable[[int], None],
     replaces: str | None = None,
     layout: Groups | None = None,
+    later: Sequence[Image] = (),
+    leave_out: Sequence[str] = (),
+    check: Callable[[Merge], None] = ignore,
 ) -> None:
     """Load a backup as the game data of a new cluster. Idempotent.
 
     The database must be empty, or belong to the cluster `replaces`. `layout` is the result of splitting the
-    initial `groups`.
+    initial `groups`. The backup's ledger is merged with the `later` one, and `check` can refuse the result.
     """
     from connserver.storage.ownership import drop_tables
+    from connserver.storage.ranges import stored_groups
+    from partition.interface.ledger import Merge, archived_ledger, write_images
 
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         owner = _owner(connection, dsn)
@@ -95,7 +103,20 @@ def load_as(
         elif owner is not None:
             raise _has_world(dsn)
         backup.load(connection, on_progress)
+        # To be consistent, the game data may have to go back a few seconds before its newest entries.
+        newest = archived_ledger(connection)
         _become(connection, dsn, name=name, groups=groups, cluster_id=cluster_id, layout=layout)
+        merge = Merge(archived_ledger(connection), [*newest, *later], leave_out)
+        check(merge)
+        write_images(connection, merge.changes(stored_groups(connection)))
+
+
+def read_ledger(dsn: str) -> list[Image]:
+    """Return the ledger of the game data in a database."""
+    from partition.interface.ledger import archived_ledger
+
+    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
+        return archived_ledger(connection)
 
 
 def database_owner(dsn: str) -> str | None:

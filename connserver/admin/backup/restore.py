@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
 from connserver.admin.backup.origin import read_origin
+from connserver.admin.backup.replay_plan import ReplayPlan, describe_replay, refuse_unused_selectors
 from connserver.admin.client import Admin
 from connserver.admin.copies import record_restore
 from connserver.admin.host.checks.stored_state import database_problem
@@ -31,7 +32,7 @@ from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
-from connserver.cluster.messages import OperationRecord
+from connserver.cluster.messages import Image, OperationRecord
 from connserver.errors import ClusterError
 from connserver.protocol.ids import split_base_op
 from connserver.supervisor.interface.task_file import is_task_running
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from connserver.admin.host.supervision import Companion
     from connserver.config import ClusterConfig, Locations
     from connserver.storage.backup_file import BackupFile
+    from partition.interface.ledger import Merge
 
 MARKER_FILE: Final = "from-backup"
 POLL_INTERVAL_S: Final = 0.2
@@ -124,10 +126,13 @@ def load_new_world(
     *,
     selection: str = "",
     on_loaded: Callable[[ClusterConfig], None] = ignore,
+    later: Sequence[Image] = (),
+    leave_out: Sequence[str] = (),
 ) -> bool:
     """Perform steps 1 to 3 of `up --from`. Return False if an earlier run has already completed them.
 
-    If `file` was assembled, `selection` has the command's words for it. `on_loaded` follows step 2.
+    If `file` was assembled, `selection` has the command's words for it. `on_loaded` follows step 2. For
+    `later` and `leave_out`, see `load_as`.
     Raises ClusterError or StorageError, and changes nothing, if the backup cannot be loaded.
     """
     from connserver.admin.backup.loading import load_as
@@ -153,6 +158,12 @@ def load_new_world(
             show(f"loading {file.name}: {rows:,} rows")
             task.step(1, f"loading the backup: {rows:,} rows")
 
+        def check(merge: Merge) -> None:
+            refuse_unused_selectors(merge)
+            show("")
+            for paragraph in describe_replay(ReplayPlan.of(merge)):
+                warn(paragraph)
+
         marker = locations.cluster_dir / MARKER_FILE
         previous_marker = marker.read_text("utf-8", "surrogateescape") if marked_file else ""
         replace_file(marker, f"{cluster_id}\n{source}")
@@ -165,6 +176,9 @@ def load_new_world(
                 cluster_id=cluster_id,
                 on_progress=report,
                 replaces=cluster_id if is_reloaded else None,
+                later=later,
+                leave_out=leave_out,
+                check=check,
             )
         except BaseException:
             if previous_marker:  # it has the id of game data that may be loaded already

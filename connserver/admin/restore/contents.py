@@ -15,7 +15,7 @@ import msgspec
 from connserver import system
 from connserver.admin.backup.attachments import open_attachments
 from connserver.admin.backup.extract import write_files
-from connserver.admin.backup.images import stored_images
+from connserver.admin.backup.images import newest_images
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations
 from connserver.config.plugin_manifest import read_manifest
@@ -40,20 +40,25 @@ class Contents(NamedTuple):
     table_bytes: int
     plugins: dict[str, str]
     firsts: tuple[int, ...]
+    ledger: list[Image]
 
 
 def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
     """Read a staged backup, and store its code for `require_loadable_code`. StorageError if it is damaged."""
+    from partition.interface.ledger import MERGED_KINDS
     from partition.interface.objects import PLUGIN_KINDS, DamagedObject, plugin_versions, read_fields
 
     objects = size = 0
     code = []
+    ledger = []
     plugins: dict[str, str] = {}
-    for image in _newest_images(backup, show):
+    for image in newest_images(backup, show):
         if image.data is None:
             continue
         size += ROW_BYTES + len(image.data)
         objects += not image.kind.startswith("cs.")
+        if image.kind in MERGED_KINDS:
+            ledger.append(image)
         if image.kind in PLUGIN_KINDS:
             code.append(image)
             with suppress(DamagedObject):
@@ -63,17 +68,7 @@ def read_contents(backup: BackupFile, show: Callable[[str], None]) -> Contents:
         stream.write(msgspec.json.encode(code))
     rows = [row for table in backup.tables(["partition_groups"]) for row in table.values()]
     rows.sort(key=lambda row: int(row["group_id"] or 0))
-    return Contents(objects, size, plugins, tuple(int(row["first_partition"] or 0) for row in rows))
-
-
-def _newest_images(backup: BackupFile, show: Callable[[str], None]) -> Iterator[Image]:
-    newer: dict[int, tuple[int, Image]] = {}
-    for image, round_ in stored_images(backup, show):
-        if image.oid not in newer and not round_:
-            yield image
-        elif image.oid not in newer or round_ > newer[image.oid][0]:
-            newer[image.oid] = round_, image
-    yield from (image for _, image in newer.values())
+    return Contents(objects, size, plugins, tuple(int(row["first_partition"] or 0) for row in rows), ledger)
 
 
 def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:

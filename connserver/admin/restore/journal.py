@@ -33,6 +33,7 @@ class Order(Struct, frozen=True, kw_only=True):
     * `moment`: the Unix time of the restored data, if it is known.
     * `leader`: a node of the machine that loads the backup.
     * `initial_groups`, `firsts`: the setting `partition_groups`, and the groups including splits.
+    * `leave_out`: the values of --leave-out.
     """
 
     cluster_id: str
@@ -42,6 +43,7 @@ class Order(Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     initial_groups: int
     firsts: tuple[int, ...]
+    leave_out: tuple[str, ...] = ()
 
 
 class Journal(Struct, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from connserver.admin.ledger import await_replay
 from connserver.admin.operations import Progress
 from connserver.admin.restore.journal import (
     CLOSED,
@@ -35,6 +36,8 @@ class RestoreResult(AdminRecord):
     saved: str = ""
     set_aside: str = ""
     preview: RestorePreview | None = None
+    unapplied: int = 0
+    """The entries of the ledger that have failed, or are still running."""
 
 
 def read_outcome(config: ClusterConfig, order: Order) -> Journal:
@@ -49,8 +52,11 @@ def await_result(config: ClusterConfig, order: Order, progress: Progress) -> Res
     if not outcome.is_committed:
         return RestoreResult(restored=False)
     wait_until_served(config, progress)
+    unapplied = await_replay(config, progress.show)
     aside = aside_folder(config, order)
-    return RestoreResult(True, order.moment, outcome.saved, str(aside) if aside.exists() else "")
+    return RestoreResult(
+        True, order.moment, outcome.saved, str(aside) if aside.exists() else "", unapplied=unapplied
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,9 +85,9 @@ class LocalGame:
         run_step(self.config, resume_task, Journal(order), progress=self.progress)
         return await_result(self.config, order, self.progress)
 
-    def plan(self, selection: Selection) -> Plan:
+    def plan(self, selection: Selection, leave_out: tuple[str, ...] = ()) -> Plan:
         """Stage and check a backup. Either `discard` or `restore` must follow."""
-        return plan_restore(self.config, selection, self.progress)
+        return plan_restore(self.config, selection, self.progress, leave_out)
 
     def discard(self, order: Order) -> None:
         """Delete the staged backup."""

@@ -10,9 +10,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from connserver.admin.backup.origin import describe_backup
+from connserver.admin.backup.replay_plan import ReplayPlan, describe_replay, refuse_unused_selectors
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.targets import format_time
 from connserver.admin.host.database import existing_database, is_running
@@ -36,11 +37,12 @@ from connserver.admin.restore.source import (
     describe_moment,
     fetch,
     fetch_own,
+    later_ledger,
 )
 from connserver.admin.restore.switch import present_id
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.feature_levels import KNOWN, stored_feature_level
-from connserver.cluster.messages import OperationRecord
+from connserver.cluster.messages import Image, OperationRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.config.groups import current_group_count
@@ -74,6 +76,7 @@ class RestorePreview(AdminRecord):
     warnings: list[str]
     loses_last_changes: bool = False
     """Whether the saved present data would lack acknowledged changes."""
+    ledger: ReplayPlan = field(default_factory=ReplayPlan)
 
 
 class Plan(Struct, frozen=True):
@@ -89,6 +92,7 @@ class _Present(NamedTuple):
     firsts: tuple[int, ...] = ()
     views: tuple[str, ...] = ()
     lacks_changes: bool = False
+    ledger: list[Image] | None = None
 
 
 @contextmanager
@@ -108,10 +112,14 @@ def staging(config: ClusterConfig) -> Iterator[Path]:
 
 
 def plan_restore(
-    config: ClusterConfig, source: Selection | Callable[[Path], Fetched], progress: Progress
+    config: ClusterConfig,
+    source: Selection | Callable[[Path], Fetched],
+    progress: Progress,
+    leave_out: tuple[str, ...] = (),
 ) -> Plan:
     """Stage a backup on this machine. `source` selects it, or writes it to a path. Raises ConnServerError."""
     from gossip.interface import new_cluster_id
+    from partition.interface.ledger import Merge
 
     config = active_config(config)
     cluster_id = new_cluster_id(secrets.randbits(64))
@@ -119,19 +127,24 @@ def plan_restore(
     with staging(config):
         Runner(config).check()
         former_id = present_id(config)
+        progress.show("counting the present objects")
+        present = _read_present(config, former_id)
         if callable(source):
             fetched = source(file)
         elif source.source:
             fetched = fetch(source, config, file, progress)
         else:
-            fetched = fetch_own(source, config, former_id, file, progress)
+            fetched = fetch_own(
+                source, config, former_id, file, progress, needs_ledger=present.ledger is None
+            )
         try:
             backup = open_backup(file, Locations(config).storage_dir, config.cluster.name, progress.show)
             contents = read_contents(backup, progress.show)
         except StorageError as error:
             raise StorageError(str(error).replace(str(file), fetched.location)) from None
-        progress.show("counting the present objects")
-        present = _read_present(config, former_id)
+        later = later_ledger(config, backup, present.ledger, progress)
+        merge = Merge(contents.ledger, later, leave_out)
+        refuse_unused_selectors(merge)
         progress.show("")
         _require_space(config, contents, present)
     firsts = choose_groups(config.cluster.partition_groups, present.firsts, contents.firsts)
@@ -144,6 +157,7 @@ def plan_restore(
         nodes=tuple(node.name for node in config.nodes),
         initial_groups=config.cluster.partition_groups,
         firsts=firsts,
+        leave_out=leave_out,
     )
     preview = RestorePreview(
         cluster=config.cluster.name,
@@ -155,6 +169,7 @@ def plan_restore(
         groups=len(firsts),
         warnings=warnings,
         loses_last_changes=present.lacks_changes,
+        ledger=ReplayPlan.of(merge),
     )
     return Plan(order, preview)
 
@@ -194,13 +209,16 @@ def _measure(connection: BoundedConnection) -> _Present:
     from connserver.storage.ranges import stored_groups
     from connserver.storage.tables import later_segments, own_tables
     from connserver.storage.view_schemas import ViewSchemas
+    from partition.interface.ledger import archived_ledger
 
     objects = count_contents(connection).objects
     tables = own_tables(connection)
     names = [*tables.values(), *later_segments(connection, tables)]
     ((size,),) = connection.execute(MEASURE_TABLES, (names,))
     views = ViewSchemas.of(connection).dependent_views(connection)
-    return _Present(objects, int(size), stored_groups(connection).firsts, tuple(views))
+    return _Present(
+        objects, int(size), stored_groups(connection).firsts, tuple(views), ledger=archived_ledger(connection)
+    )
 
 
 def _require_space(config: ClusterConfig, contents: Contents, present: _Present) -> None:
@@ -233,6 +251,7 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
         yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group split` adds more"
     if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
         yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
+        yield "the ledger begins with that upgrade, so payments, bans and erasures are NOT applied again"
     if present.views:
         yield f"your own SQL views are dropped, so save their definitions first: {', '.join(present.views)}"
 
@@ -253,7 +272,8 @@ def describe_restore(preview: RestorePreview, now: float) -> Iterator[str]:
     since = "since then"
     if source.time is not None and source.time <= now:  # a wrong clock can date a backup in the future
         since = f"of the last {_span(now - source.time)}"
-    yield f"The game LOSES all changes {since}, including payments, new accounts, bans and erasures."
+    yield f"The game LOSES all changes {since}, except the payments, erasures and access in its ledger."
+    yield from describe_replay(preview.ledger)
     for update in source.later_updates[:MAX_LISTED_UPDATES]:
         yield f"It goes back before `{update.label}` of {format_time(update.time)}."
     if unlisted := source.later_updates[MAX_LISTED_UPDATES:]:

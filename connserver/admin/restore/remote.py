@@ -111,20 +111,20 @@ class DeployedGame:
             raise ClusterError("these are not the machines of one cluster; name each of its machines once")
         return order
 
-    def plan(self, selection: Selection) -> Plan:
+    def plan(self, selection: Selection, leave_out: tuple[str, ...] = ()) -> Plan:
         """See `LocalGame`. A source on this computer is uploaded; the server reads any other."""
         if len({machine.python for machine in self._states}) > 1:
             raise ClusterError("the machines have different environments; complete the deployment first")
         _, holder = max(state.archive for state in self._states.values())
         leader = self._machine_of(holder) if holder else next(iter(self._states))
         if not selection.is_local:
-            return leader.run("plan", Request(selection=selection), Plan)
+            return leader.run("plan", Request(selection=selection, leave_out=leave_out), Plan)
         if file := selection.single_file():
-            return leader.run("plan", Request(upload=describe_file(file)), Plan, file)
+            return leader.run("plan", Request(upload=describe_file(file), leave_out=leave_out), Plan, file)
         with system.termination_as_interrupt(), TemporaryDirectory() as folder:
             file = Path(folder, "assembled.backup")
             fetched = fetch(selection, self._config, file, self._progress)
-            return leader.run("plan", Request(upload=fetched), Plan, file)
+            return leader.run("plan", Request(upload=fetched, leave_out=leave_out), Plan, file)
 
     def discard(self, order: Order) -> None:
         """See `LocalGame`. If it fails, the next restore deletes the backup."""

@@ -44,6 +44,7 @@ class Request(Struct, frozen=True):
     journal: Journal | None = None
     selection: Selection = field(default_factory=Selection)
     upload: Fetched | None = None
+    leave_out: tuple[str, ...] = ()
     heads: Heads = field(default_factory=list)
 
 
@@ -98,7 +99,7 @@ def _run(config: ClusterConfig, stage: str, request: Request) -> object:
         return _state(config, [])
     if stage == "plan":
         source = partial(_receive, request.upload) if request.upload else request.selection
-        return plan_restore(config, source, progress)
+        return plan_restore(config, source, progress, request.leave_out)
     assert request.journal is not None
     order = request.journal.order
     run_step = partial(steps.run_step, config, progress=progress)

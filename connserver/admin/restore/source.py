@@ -9,25 +9,30 @@ import time
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
 from connserver.admin.backup.assemble import assemble
 from connserver.admin.backup.catalog import Catalog
-from connserver.admin.backup.names import ID_CHARS
+from connserver.admin.backup.later_ledger import attach_ledger, attached_ledger, newest_ledger
+from connserver.admin.backup.names import ID_CHARS, RESTORE
 from connserver.admin.backup.origin import read_origin
-from connserver.admin.backup.repository import Repository, is_repository, open_repository
+from connserver.admin.backup.repository import Repository, is_repository, list_directory, open_repository
 from connserver.admin.backup.shortfall import describe_shortfall
 from connserver.admin.backup.targets import format_time, target_time
 from connserver.admin.copies import is_copy
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import write_errors
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError
 from connserver.util.accounts import acting_as
 from connserver.util.files import replacing
+
+if TYPE_CHECKING:
+    from connserver.storage.backup_file import BackupFile
 
 CLOSE_ENOUGH_S: Final = 60
 """A moment that is at most this much earlier than the requested one needs no search for a better one."""
@@ -97,7 +102,10 @@ def fetch(selection: Selection, config: ClusterConfig | None, file: Path, progre
         repository = open_repository(selection.source, config)
         progress.show(f"listing {repository.location}")
         catalog = repository.catalog(config.cluster.name if config else "")
-        return _assemble(repository, catalog.of_game(selection.cluster_id), selection, file, progress)
+        catalog = catalog.of_game(selection.cluster_id)
+        fetched = _assemble(repository, catalog, selection, file, progress)
+        _attach_newest_ledger(repository, catalog, fetched, config, file, progress)
+        return fetched
     fetched = describe_file(single)
     progress.show(f"copying {single.name}")
     with write_errors(file), single.open("rb") as source, replacing(file) as target:
@@ -117,9 +125,18 @@ def describe_file(file: Path) -> Fetched:
 
 
 def fetch_own(
-    selection: Selection, config: ClusterConfig, present_id: str, file: Path, progress: Progress
+    selection: Selection,
+    config: ClusterConfig,
+    present_id: str,
+    file: Path,
+    progress: Progress,
+    *,
+    needs_ledger: bool,
 ) -> Fetched:
-    """Like `fetch`, from this machine's backups or from `copy_to`, whichever is closer to the moment."""
+    """Like `fetch`, from this machine's backups or from `copy_to`, whichever is closer to the moment.
+
+    `needs_ledger` is false if the present data can supply the later ledger.
+    """
     sources = [""]
     if config.backup.copy_to and not is_copy(config):
         sources.append(config.backup.copy_to)
@@ -145,7 +162,66 @@ def fetch_own(
         if not candidates:
             raise ClusterError(". ".join(problems))
         _, repository, catalog = min(candidates, key=lambda candidate: candidate[0])
-        return _assemble(repository, catalog, selection, file, progress)
+        fetched = _assemble(repository, catalog, selection, file, progress)
+        if needs_ledger:
+            _attach_newest_ledger(repository, catalog, fetched, config, file, progress)
+        return fetched
+
+
+def _attach_newest_ledger(
+    repository: Repository,
+    catalog: Catalog,
+    fetched: Fetched,
+    config: ClusterConfig | None,
+    file: Path,
+    progress: Progress,
+) -> None:
+    if fetched.requested_time is None or fetched.time == catalog.moment_at(None).time:
+        return
+    images = newest_ledger(repository, catalog, config, file.parent, progress)
+    progress.show("")
+    with write_errors(file):
+        attach_ledger(file, images)
+
+
+def later_ledger(
+    config: ClusterConfig, backup: BackupFile, present: list[Image] | None, progress: Progress
+) -> list[Image]:
+    """Return the entries to merge with a backup's. `present` is None if there is no readable game data."""
+    if present is None:
+        return ledger_without_present(config, backup.path, progress)
+    if backup.name != config.cluster.name:  # the present data is that of another game
+        return attached_ledger(backup.path)
+    return [*attached_ledger(backup.path), *present]
+
+
+def ledger_without_present(config: ClusterConfig, file: Path, progress: Progress) -> list[Image]:
+    """Return the later ledger that came with a backup, or else that of this machine's backups."""
+    return attached_ledger(file) or _ledger_of_own_backups(config, file, progress)
+
+
+def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress) -> list[Image]:
+    """Return the ledgers of this machine's backups that are later than a file. They outlast a `reset`."""
+    since = describe_file(file).time
+    if since is None or (origin := read_origin(file)) is None or origin.cluster != config.cluster.name:
+        return []
+    images = []
+    locations = Locations(config)
+    repository = open_repository("", config)
+    try:
+        with acting_as(locations.owner):
+            catalog = Catalog.of(list_directory(locations.backup_dir), config.cluster.name)
+            replaced = {mark.cluster_id for mark in catalog.marks if mark.label == RESTORE}
+            for cluster_id in catalog.cluster_ids:
+                game = catalog.of_game(cluster_id)
+                if cluster_id not in replaced and game.moment_at(None).time > since:
+                    images += newest_ledger(repository, game, config, locations.backup_dir, progress)
+    except (ConnServerError, OSError) as error:  # a broken disk is a reason to restore from a file
+        progress.say(
+            f"Warning: the payments and bans in {repository.location} are not applied again: {error}."
+        )
+    progress.show("")
+    return images
 
 
 def _target(catalog: Catalog, selection: Selection) -> float | None:

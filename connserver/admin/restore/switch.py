@@ -78,7 +78,8 @@ def aside_folder(config: ClusterConfig, order: Order) -> Path:
 
 def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
     """Replace the archive with the staged backup. `journal` is the result of `save_present`."""
-    from connserver.admin.backup.loading import database_owner, load_as
+    from connserver.admin.backup.loading import database_owner, load_as, read_ledger
+    from connserver.admin.restore.source import later_ledger
 
     order = journal.order
     locations = Locations(config)
@@ -88,6 +89,7 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
     if _replaces_server(config, journal):
         _move_database(config, locations.storage_dir, _make_aside(config, order, "storage"))
     with database_of_stopped(config, locations, may_be_new=True) as dsn:
+        present = read_ledger(dsn) if journal.saved else None  # it has grown since the plan
         load_as(
             dsn,
             backup,
@@ -97,6 +99,8 @@ def load(config: ClusterConfig, journal: Journal, progress: Progress) -> None:
             on_progress=lambda rows: progress.show(f"loading the backup: {rows:,} rows"),
             replaces=database_owner(dsn) if journal.saved else None,
             layout=Groups(order.firsts),
+            later=later_ledger(config, backup, present, progress),
+            leave_out=order.leave_out,
         )
         write_journal(config, replace(journal, is_committed=True))
         warn_of_unreadable_secrets(config, dsn, progress.say)

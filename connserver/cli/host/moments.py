@@ -53,3 +53,11 @@ def moment_options(function: FunctionT) -> FunctionT:
         "--cluster-id", metavar="ID", default="", help="Which game data to use, if the backups have several."
     )
     return at(before(cluster_id(function)))
+
+
+leave_out_option = click.option(
+    "--leave-out",
+    multiple=True,
+    metavar="ENTRIES",
+    help="Do not apply these entries of the ledger again: an ID, a type such as ban, ban:game, or all.",
+)

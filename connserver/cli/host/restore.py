@@ -14,7 +14,7 @@ import click
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
-from connserver.cli.host.moments import moment_options, refuse_empty
+from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.vocabulary import dry_run_option, yes_option
 from connserver.errors import ClusterError
@@ -37,6 +37,7 @@ _REST_OF_TIME: Final = re.compile(r"(?i:ago|\d*[ap]m|utc|\d\d?:\d\d.*)|[A-Z]{2,3
     callback=refuse_empty,
     help="A backup file, or a directory or rclone remote with scheduled backups. Default: the game's own.",
 )
+@leave_out_option
 @click.option("--allow-harm", is_flag=True, help="Restore a crashed game without saving its last changes.")
 @dry_run_option("Print what would be restored and lost, and change nothing.")
 @yes_option
@@ -49,6 +50,7 @@ def restore_command(
     before: str,
     cluster_id: str,
     source: str,
+    leave_out: tuple[str, ...],
     allow_harm: bool,
     dry_run: bool,
     yes: bool,
@@ -58,6 +60,7 @@ def restore_command(
 
     Shows what will be lost, and asks. Then it stops the game, saves the present data, loads the backup and
     starts the game. `restore --before restore` undoes it. Settings, secret files and logs do not change.
+    Payments, erasures, bans and credentials since that moment are applied again.
 
     For a deployed game, name all its machines. `cs-cluster backup list` shows what can be restored.
 
@@ -71,7 +74,7 @@ def restore_command(
 
     is_file = len(words) == 1 and Path(words[0]).is_file()
     is_selected = bool(at or before or source)
-    if is_file and not (is_selected or dry_run or yes or cluster_id):
+    if is_file and not (is_selected or dry_run or yes or cluster_id or leave_out):
         _load_unchanged(context, Path(words[0]), as_json=as_json)
         return
     if is_file:
@@ -83,7 +86,9 @@ def restore_command(
     with TerminalProgress(quiet=as_json) as progress:
         game = _find_game(context, words, progress)
         selection = Selection(source, at, before, cluster_id)
-        result = _restore(game, selection, allow_harm=allow_harm, dry_run=dry_run, yes=yes, as_json=as_json)
+        result = _restore(
+            game, selection, leave_out, allow_harm=allow_harm, dry_run=dry_run, yes=yes, as_json=as_json
+        )
     if as_json:
         print_json(result)
     elif result.restored:
@@ -118,6 +123,7 @@ def _find_game(
 def _restore(
     game: LocalGame | DeployedGame,
     selection: Selection,
+    leave_out: tuple[str, ...],
     *,
     allow_harm: bool,
     dry_run: bool,
@@ -138,7 +144,7 @@ def _restore(
             say("The earlier restore is now complete. If you want another moment, run this command again.")
             return result
         say("The earlier restore had changed nothing.")
-    plan = game.plan(selection)
+    plan = game.plan(selection, leave_out)
     try:
         say(f"To restore {plan.preview.cluster}:")
         for line in describe_restore(plan.preview, time.time()):
@@ -161,9 +167,12 @@ def _restore(
 def _print_result(result: RestoreResult, words: tuple[str, ...]) -> None:
     from connserver import system
     from connserver.admin.backup.targets import format_time
+    from connserver.admin.ledger import describe_unapplied
 
     moment = "the backup" if result.moment is None else format_time(result.moment)
     echo(f"The game is serving with the data of {moment}.")
+    if result.unapplied:
+        echo(describe_unapplied(result.unapplied))
     if result.saved:
         separator = ["--"] if any(word.startswith("-") for word in words) else []
         undo = system.shell_words("restore", "--before", "restore", *separator, *words)

@@ -26,7 +26,7 @@ from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.copies import announce_copy
 from connserver.cli.host.deletions import confirm_start, yes_option
-from connserver.cli.host.moments import moment_options, refuse_empty
+from connserver.cli.host.moments import leave_out_option, moment_options, refuse_empty
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.cli.screen import Screen, command, page_address, show_table
@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     help="Restore the game data from a backup file, or a directory or rclone remote with scheduled backups.",
 )
 @moment_options
+@leave_out_option
 @click.option("--report-fd", type=int, hidden=True)
 @yes_option
 @json_option
@@ -75,6 +76,7 @@ def up_command(
     at: str,
     before: str,
     cluster_id: str,
+    leave_out: tuple[str, ...],
     report_fd: int | None,
     yes: bool,
     as_json: bool,
@@ -106,10 +108,10 @@ def up_command(
     options = context.find_root().obj
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
     if not backup:
-        if at or before or cluster_id:
+        if at or before or cluster_id or leave_out:
             raise click.UsageError(
-                "--at, --before and --cluster-id need --from; to take an existing game back, use "
-                "`cs-cluster restore`"
+                "--at, --before, --leave-out and --cluster-id need --from; to take an existing game back, "
+                "use `cs-cluster restore`"
             )
         config = _load_config(context, file)
         if report_fd is None:  # otherwise the `up --detach` that started this process has done it
@@ -121,7 +123,7 @@ def up_command(
         selection = Selection(backup, at, before, cluster_id)
         if selection.is_local:
             selection = Selection(str(Path(backup).absolute()), at, before, cluster_id)
-        config = _load_backup(context, file, selection, yes=yes, as_json=as_json)
+        config = _load_backup(context, file, selection, leave_out, yes=yes, as_json=as_json)
         if (owner := Locations(config).owner).uid != system.user_id():
             start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
             echo(f"{selection.source} is loaded. Start the cluster with {start}.", err=as_json)
@@ -132,7 +134,7 @@ def up_command(
         announce_copy(config, yes=yes, needs_answer=bool(backup) and not Path(backup).is_file())
     companion = pending_restore(config)
     if detach:
-        return _start_in_background(config, as_json=as_json)
+        return _start_in_background(config, is_restored=companion is not None, as_json=as_json)
     if report_fd is None:
         if NOTIFY_SOCKET in os.environ:
             return _run_service(config, companion)
@@ -156,7 +158,13 @@ def _load_config(context: click.Context, file: str | None) -> ClusterConfig:
 
 
 def _load_backup(
-    context: click.Context, file: str | None, selection: Selection, *, yes: bool, as_json: bool
+    context: click.Context,
+    file: str | None,
+    selection: Selection,
+    leave_out: tuple[str, ...],
+    *,
+    yes: bool,
+    as_json: bool,
 ) -> ClusterConfig:
     """Complete the game's directory from a backup, and load its data unless an earlier attempt has."""
     from connserver.admin.restore.new_game import (
@@ -165,6 +173,7 @@ def _load_backup(
         remove_scratch,
         take_over_backups,
     )
+    from connserver.admin.restore.source import ledger_without_present
 
     def load_file(backup: Path, words: str = "", source_id: str = "") -> ClusterConfig:
         extract_missing(context, backup, file, adapt=True, quiet=as_json)
@@ -172,7 +181,18 @@ def _load_backup(
         _check_start(config, yes=yes)
         warn = partial(echo, err=True)
         on_loaded = partial(take_over_backups, source_id=source_id)
-        load_new_world(config, backup, ChangingText().show, warn, selection=words, on_loaded=on_loaded)
+        with TerminalProgress(quiet=as_json) as progress:
+            later = ledger_without_present(config, backup, progress)
+        load_new_world(
+            config,
+            backup,
+            ChangingText().show,
+            warn,
+            selection=words,
+            on_loaded=on_loaded,
+            later=later,
+            leave_out=leave_out,
+        )
         return config
 
     if single := selection.single_file():
@@ -231,13 +251,22 @@ def _check_start(config: ClusterConfig, *, yes: bool) -> None:
         confirm_start(config, yes=yes)
 
 
-def _start_in_background(config: ClusterConfig, *, as_json: bool) -> int:
+def _await_replay(config: ClusterConfig) -> None:
+    from connserver.admin.ledger import await_replay, describe_unapplied
+
+    if unapplied := await_replay(config, ChangingText().show):
+        echo(describe_unapplied(unapplied), err=True)
+
+
+def _start_in_background(config: ClusterConfig, *, is_restored: bool, as_json: bool) -> int:
     """Show the start of a detached supervisor, and return the exit status."""
     screen = Screen(config.cluster.name, config.file, quiet=as_json)
     try:
         started = start_detached(config, screen.show)
     finally:
         screen.clear()
+    if is_restored and not started.blockers.lines and not started.has_failures:
+        _await_replay(config)
     if as_json:
         processes = [asdict(process) for process in started.processes]
         print_json({"processes": processes, **to_document(started.blockers)}, pretty=False)

@@ -16,6 +16,7 @@ from msgspec import convert, inspect, structs
 
 from connserver.cluster.admin_api import (
     incidents,
+    ledger,
     objects,
     players,
     plugins,
@@ -34,7 +35,7 @@ Arguments = Mapping[str, object]
 
 REQUEST_TYPES: Final[tuple[type[Request[object]], ...]] = tuple(
     member
-    for module in (incidents, objects, players, plugins, recovery, status, topology, worlds)
+    for module in (incidents, ledger, objects, players, plugins, recovery, status, topology, worlds)
     for member in vars(module).values()
     if isinstance(member, type) and issubclass(member, Request) and member.__module__ == module.__name__
 )

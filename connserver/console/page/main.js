@@ -8,6 +8,7 @@ import { Progress } from "./changes.js";
 import { Drill } from "./drill.js";
 import { Failures, Incident } from "./failures.js";
 import { Component, Subscribe, html, ErrorMessage, render } from "./html.js";
+import { Ledger } from "./ledger.js";
 import { applyUpdate, applyFailure } from "./live.js";
 import { Logs } from "./logs.js";
 import { Objects, ObjectView } from "./objects.js";
@@ -30,6 +31,7 @@ const PAGES = {
   playground: ["Playground", null, null, "playground"],  // its view is served only under `dev`
   players: ["Players", Players, Player, "user.list"],
   reports: ["Reports", Reports, null, "user.reports"],
+  ledger: ["Ledger", Ledger, null, "ledger.list"],
   rooms: ["Rooms", Rooms, Room, "room.list"],
   worlds: ["Worlds", Worlds, null, "zone.list"],
   objects: ["Objects", Objects, ObjectView, "object.list"],

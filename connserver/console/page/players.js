@@ -134,6 +134,7 @@ const PlayerPage = ({ details, refresh }) => {
       <${Penalties} user=${user} refresh=${refresh} />
       ${may("undo.run") && html`<a class="button" href=${to(["undo"], { user })}>Undo…</a>`}
       <${ResetPassword} user=${user} account=${account} refresh=${refresh} />
+      ${may("ledger.list") && html`<a class="button" href=${to(["ledger"], { user })}>Ledger</a>`}
       <${Export} user=${user} />
       <${Delete} user=${user} />
     </p>

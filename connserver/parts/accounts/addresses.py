@@ -149,6 +149,7 @@ class Addresses(Part):
             )
         self._contacts.replace_email(ctx, contact, contact.pending_email)
         contact.devices = with_device(contact.devices, device)
+        self._contacts.record_address(ctx, contact)
 
     def _review_address(self, ctx: Context, record: AccountRecord, device: str, keep: bool) -> list[str]:
         """Treat the address like an identity, because a thief's address could reset the new password."""

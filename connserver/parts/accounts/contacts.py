@@ -155,6 +155,39 @@ class Contacts(Part):
         """Revoke all codes and the unconfirmed address."""
         contact.code_expiries, contact.pending_email, contact.epoch = {}, "", secrets.token_hex(8)
         self._release(ctx, contact, {*contact.claimed_keys} - {address_key(contact.email)})
+        self.record_address(ctx, contact)
+
+    def record_address(self, ctx: Context, contact: Contact) -> None:
+        """Let the confirmed address of the player `me` outlast a restore, which must revive no code."""
+        ctx.record(
+            "access",
+            f"{self.name} email",
+            self._restore_address,
+            name=contact.name,
+            email=contact.email,
+            language=contact.language,
+            devices=contact.devices,
+        )
+
+    @part.internal("restore-email")
+    def _restore_address(
+        self, ctx: Context, me: Object, name: str, email: str, language: str, devices: list[str]
+    ) -> None:
+        contact = self.ensure(ctx, me, name)
+        contact.name = name
+        contact.email = email
+        contact.language = language
+        contact.devices = devices
+        self.revoke_codes(ctx, contact)
+        if email:
+            key = address_key(email)
+            contact.claimed_keys = [key]
+            ctx.call(self.key(ctx, key), self._restore_key, player=me.named, name=name, sent_at=ctx.now)
+
+    @part.internal("restore-mail-key", create=True)
+    def _restore_key(self, ctx: Context, me: MailKey, player: str, name: str, sent_at: float) -> None:
+        me.player, me.name = player, name  # its former owner's entry can be a later one
+        self._take(ctx, me, player, name, sent_at)
 
     def replace_email(self, ctx: Context, contact: Contact, email: str) -> None:
         """Replace the confirmed address with a claimed one, or with none, and notify the former one."""

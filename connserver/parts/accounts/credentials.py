@@ -57,6 +57,7 @@ class Credentials(Part):
             raise Refused("taken", f"the name {me.named} is taken")
         me.player, me.proof, me.scheme = player, proof, scheme
         me.known_devices = [device] if device else []
+        self._record_password(ctx, me)
 
     @part.internal("get-scheme")
     def get_scheme(self, ctx: Context, me: AccountName) -> str:
@@ -93,7 +94,9 @@ class Credentials(Part):
             throttle.count_failure(table, source, ctx.now)
             return {}
         table.pop(source, None)
-        me.expires_at = 0.0
+        if me.expires_at:
+            me.expires_at = 0.0
+            self._record_password(ctx, me)
         if device:
             me.known_devices = with_device(me.known_devices, device)
         if new:
@@ -106,6 +109,37 @@ class Credentials(Part):
         # The clock keeps the generation ahead of the record's, even if an undo has set only this one back.
         me.generation = max(me.generation + 1, int(ctx.now))
         me.device_failures, me.network_failures, me.wrong, me.wait_until = {}, {}, 0, 0.0
+        me.expires_at = 0.0
+        self._record_password(ctx, me)
+
+    def _record_password(self, ctx: Context, me: AccountName) -> None:
+        """Let the name and its hash outlast a restore. This replaces the entry with the former hash."""
+        ctx.record(
+            "access",
+            "password",
+            self._restore_password,
+            player=me.player,
+            proof=me.proof,
+            scheme=me.scheme,
+            generation=me.generation,
+            expires_at=me.expires_at,
+        )
+
+    @part.internal("restore-password", create=True)
+    def _restore_password(
+        self,
+        ctx: Context,
+        me: AccountName,
+        player: str,
+        proof: bytes,
+        scheme: str,
+        generation: int,
+        expires_at: float,
+    ) -> None:
+        me.player = player
+        me.proof, me.scheme = proof, scheme
+        me.generation = generation
+        me.expires_at = expires_at
 
     @part.internal("upgrade-hash")
     def upgrade_hash(
@@ -114,6 +148,7 @@ class Credentials(Part):
         """Replace the hash with one of the same password that has the current parameters."""
         if (me.player, me.generation) == (player, generation):  # otherwise the password has since changed
             me.proof, me.scheme = proof, scheme
+            self._record_password(ctx, me)
 
     @part.internal("prove-unknown", create=True)
     def verify_unknown(self, ctx: Context, me: Decoy, network: str) -> dict[str, Any]:
@@ -143,6 +178,7 @@ class Credentials(Part):
         can_sign_out = ctx.level >= FeatureLevel.PRIVACY
         if can_sign_out:
             me.expires_at = ctx.now + RESET_LIFETIME_S
+            self._record_password(ctx, me)
             self._request_sign_out(ctx, me, keep_identities)
         else:
             ctx.kick(ctx.objects.user(me.player))

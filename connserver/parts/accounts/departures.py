@@ -45,6 +45,7 @@ class Departures(Part):
             record.left_for = device_hash(result["user"])
         else:
             self._records.unlink(ctx, record, keep=())
+            self._records.record_access(ctx, record)
             self._records.drop_if_empty(ctx, record)
             self._expiry.restart(ctx, me)
         return result
@@ -83,6 +84,7 @@ class Departures(Part):
                 "and register a password first",
             )
         self._records.unlink(ctx, record, keep=remaining)
+        self._records.record_access(ctx, record)
         self._records.drop_if_empty(ctx, record)
         self._expiry.restart(ctx, me)
         # The caller's claim could overtake the release that `unlink` has sent, so await a second one.

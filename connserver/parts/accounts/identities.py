@@ -158,6 +158,7 @@ class Identities(Part):
                 return Result.of(None, _too_many())
             record.identities.append(identity)
             self._records.record_link(ctx, record, identity, device, at=ctx.now)
+            self._records.record_access(ctx, record)
         else:
             self._records.record_link(ctx, record, identity, device)
         return {"user": me.named}

@@ -182,7 +182,7 @@ class MailReset(Part):
         if me.player != player or me.generation > generation:  # a new password has overtaken the code
             raise bad_code()
         self._credentials.replace_password(ctx, me, proof, scheme)
-        me.expires_at, me.known_devices = 0.0, [device_tag(device)]
+        me.known_devices = [device_tag(device)]
         return me.generation
 
     @part.internal("was-reset-by-mail")
@@ -197,5 +197,6 @@ class MailReset(Part):
         self._contacts.revoke_codes(ctx, contact)
         if contact.email:  # unless it was removed meanwhile
             contact.devices = with_device(contact.devices, device_hash(device))
+            self._contacts.record_address(ctx, contact)
             self._contacts.send(ctx, contact, "was_reset")
         return {"user": me.named, "name": record.name}

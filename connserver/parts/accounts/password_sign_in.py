@@ -118,7 +118,9 @@ class PasswordSignIn(Part):
     @part.internal("chosen")
     def _finish_registration(self, ctx: Context, me: Object, result: Result, name: str = "") -> Result:
         record = self._records.find(ctx, me.named)
-        if not result.ok and record is not None and name in ("", record.name):
+        if result.ok and record is not None:
+            self._records.record_access(ctx, record)
+        elif record is not None and name in ("", record.name):
             record.name = ""
             self._records.drop_if_empty(ctx, record)
         return result

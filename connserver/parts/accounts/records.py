@@ -13,6 +13,7 @@ from connserver.parts import part
 from connserver.parts.accounts.kinds import (
     AccountName,
     AccountRecord,
+    Link,
     LinkedIdentity,
     device_hash,
     has_device,
@@ -108,6 +109,7 @@ class Records(Part):
             self.record_link(ctx, record, identity, browser)
         record.browsers = with_device(record.browsers, browser)
         self._hash_devices(ctx, record)
+        self.record_access(ctx, record)
         return {"user": me.named}
 
     def _hash_devices(self, ctx: Context, record: AccountRecord) -> None:
@@ -144,7 +146,9 @@ class Records(Part):
         record.browsers = [except_device] if except_device else []
         self._hash_devices(ctx, record)
         ctx.kick(me, others=bool(except_device))
-        return self.unlink(ctx, record, keep)
+        unlinked = self.unlink(ctx, record, keep)
+        self.record_access(ctx, record)
+        return unlinked
 
     def unlink(self, ctx: Context, record: AccountRecord, keep: Collection[str]) -> list[str]:
         """Release pending claims and the identities that are not in `keep`, and return the latter."""
@@ -178,6 +182,51 @@ class Records(Part):
             return
         if isinstance(me, (AccountName, LinkedIdentity)) and player in ("", me.player):
             ctx.objects.delete(me)
+
+    # --- restores ---
+
+    def record_access(self, ctx: Context, record: AccountRecord) -> None:
+        """Let the devices and identities of the player `me` outlast a restore."""
+        ctx.record(
+            "access",
+            f"{self.name} devices",
+            self._restore_access,
+            name=record.name,
+            identities=record.identities,
+            links=record.links,
+            browsers=record.browsers,
+            generation=record.generation,
+            password_was_reset=record.password_was_reset,
+        )
+
+    @part.internal("restore-access")
+    def _restore_access(
+        self,
+        ctx: Context,
+        me: Object,
+        name: str,
+        identities: list[str],
+        links: dict[str, Link],
+        browsers: list[str],
+        generation: int,
+        password_was_reset: bool,
+    ) -> None:
+        record = self.ensure(ctx, me)
+        self.unlink(ctx, record, keep=identities)
+        for identity in identities:
+            ctx.call(self.identity(ctx, identity), self._restore_identity, player=me.named, sent_at=ctx.now)
+        record.name = name
+        record.identities = identities
+        record.links = links
+        record.browsers = browsers
+        record.generation = generation
+        record.password_was_reset = password_was_reset
+        self.drop_if_empty(ctx, record)
+
+    @part.internal("restore-identity", create=True)
+    def _restore_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float) -> None:
+        me.player = player  # its former owner's entry can be a later one
+        self.take_identity(ctx, me, player, sent_at)
 
 
 def calling_device(ctx: Context) -> str:

@@ -221,6 +221,7 @@ class Penalties(Part):
         if is_automatic and previous and previous["by"] != BY_GAME and _end_of(previous) > _end_of(imposed):
             imposed = previous
         setattr(conduct, penalty, None if is_lifted else imposed)
+        self._record(ctx, conduct, penalty, is_automatic=is_automatic)
         ctx.tell(
             user, f"{self.name}.penalty", penalty=penalty, until=imposed["until"], because=imposed["because"]
         )
@@ -233,6 +234,53 @@ class Penalties(Part):
                 ctx.kick(user)
         return {"user": player, "penalty": penalty, **imposed, "had": had_penalty}
 
+    # --- restores ---
+
+    def _record(self, ctx: Context, conduct: Conduct, penalty: PenaltyName, *, is_automatic: bool) -> None:
+        """Each verdict is an entry of its own, so that an earlier one stays if a restore leaves it out."""
+        if is_pseudonym(conduct.player):
+            self._record_remnant(ctx, conduct.player, _anonymous_penalties(conduct, ctx.now))
+            return
+        imposed: Penalty | None = getattr(conduct, penalty)
+        if imposed and imposed["by"] in conduct.mentioned_players():
+            imposed = {**imposed, "by": BY_ERASED}  # the moderator's erasure would not find the entry
+        # A game can repeat its verdict many times a second.
+        when = f"automatic {ctx.now // 60:.0f}" if is_automatic else f"{ctx.now:.3f}"
+        key = f"{self.name} {'imposed' if imposed else 'lifted'} {when}"
+        ctx.record(penalty, key, self._restore_penalty, penalty=penalty, imposed=imposed, at=ctx.now)
+
+    @part.internal("restore-penalty")
+    def _restore_penalty(
+        self, ctx: Context, me: Object, penalty: PenaltyName, imposed: Penalty | None, at: float
+    ) -> None:
+        conduct = self.ensure_conduct(ctx, me)
+        setattr(conduct, penalty, imposed)
+        conduct.judged_at[penalty] = at
+        if imposed and imposed["by"] != BY_GAME:
+            self._close_case(ctx, me.named)
+
+    def _record_remnant(self, ctx: Context, pseudonym: str, penalties: dict[str, Penalty]) -> None:
+        """An erasure blanks the player's own entries, and must not lift a ban that way."""
+        key = f"{self.name}{pseudonym}"
+        ctx.record("ban", key, self._restore_remnant, pseudonym=pseudonym, penalties=penalties)
+
+    @part.internal("restore-remnant")
+    def _restore_remnant(
+        self, ctx: Context, me: Object, pseudonym: str, penalties: dict[str, Penalty]
+    ) -> None:
+        """Runs in the player's partition, without `me`. The player exists if the deletion was undone."""
+        user = ctx.objects.get(pseudonym.strip())
+        conduct = self.conduct(ctx, pseudonym if user is None else user.named)
+        if conduct is not None:
+            conduct.mute = penalties.get("mute")
+            conduct.ban = penalties.get("ban")
+        elif penalties:
+            conduct = self._create_remnant(ctx, pseudonym, penalties)
+        if conduct is not None and penalties and is_pseudonym(conduct.player):
+            self._schedule_remnant_expiry(ctx, conduct, max(map(_end_of, penalties.values())))
+        if user is not None and "ban" in penalties:
+            ctx.kick(user)
+
     # --- erased players ---
 
     @part.hook("clean", "on_delete")
@@ -244,24 +292,23 @@ class Penalties(Part):
         conduct = self.conduct(ctx, user)
         if conduct is not None and is_pseudonym(conduct.player):
             return  # the user was created without a login, such as for an HTTP request that failed
-        penalties: dict[str, Any] = {}
+        penalties = {}
         if conduct is not None:
-            for name, penalty in (("mute", conduct.mute), ("ban", conduct.ban)):
-                if penalty and _is_active(penalty, ctx.now):
-                    penalties[name] = Penalty(until=penalty["until"], because="", by=BY_ERASED)
+            penalties = _anonymous_penalties(conduct, ctx.now)
+            if penalties or conduct.judged_at:
+                self._record_remnant(ctx, pseudonym_of(user), penalties)
             ctx.objects.delete(conduct)
         has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
         if (penalties or has_case) and ctx.level >= FeatureLevel.PRIVACY:
-            remnant = ctx.objects.create(self.Conduct, player=pseudonym_of(user), **penalties)
+            remnant = self._create_remnant(ctx, pseudonym_of(user), penalties)
             self._schedule_remnant_expiry(
                 ctx, remnant, inf if has_case else max(map(_end_of, penalties.values()))
             )
-            ctx.call(
-                self._tombstone(ctx, remnant.player),
-                self._set_tombstone,
-                sent_at=ctx.now,
-                remnant=remnant.ref,
-            )
+
+    def _create_remnant(self, ctx: Context, pseudonym: str, penalties: dict[str, Any]) -> Conduct:
+        remnant = ctx.objects.create(self.Conduct, player=pseudonym, **penalties)
+        ctx.call(self._tombstone(ctx, pseudonym), self._set_tombstone, sent_at=ctx.now, remnant=remnant.ref)
+        return remnant
 
     def _schedule_remnant_expiry(self, ctx: Context, remnant: Conduct, until: float) -> None:
         ctx.timer("expiry", on=remnant).set(
@@ -337,6 +384,15 @@ class Penalties(Part):
 def clean_reason(because: str) -> str:
     """Shorten and clean the reason for a penalty or a report."""
     return visible_text(because[:MAX_REASON_CHARS])
+
+
+def _anonymous_penalties(conduct: Penalties.Conduct, now: float) -> dict[str, Penalty]:
+    """Return the active penalties, without their reasons and moderators."""
+    return {
+        name: Penalty(until=penalty["until"], because="", by=BY_ERASED)
+        for name, penalty in (("mute", conduct.mute), ("ban", conduct.ban))
+        if penalty and _is_active(penalty, now)
+    }
 
 
 def _end_of(penalty: Penalty) -> float:

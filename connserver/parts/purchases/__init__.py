@@ -12,6 +12,7 @@ any partition. It decides which record gets the goods, which one holds an unlock
 | `fulfillment`, `owners` | The two halves of the state machine, whose objects `kinds` defines |
 | `refunds` | Polls the stores' reports of refunds and sales |
 | `unclaimed`, `recovery` | Keep the sales that have no record, and bring them to their buyers |
+| `restores` | Notes deliveries and refunds in the ledger, which repeats them after a restore |
 
 Invariants:
 

@@ -14,6 +14,7 @@ from connserver.parts.purchases.orders import Orders
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.recovery import Recovery
 from connserver.parts.purchases.refusals import Refusals
+from connserver.parts.purchases.restores import Restores
 from connserver.parts.purchases.throttles import Throttles
 
 MAX_RECEIPT_CHARS: Final = 262_144
@@ -31,6 +32,7 @@ class Checkout(part.Part):
         self._throttles, self._refusals = Throttles(plugin, name), Refusals(plugin, name)
         self._receipts = Receipts(plugin, name, catalog, self.fulfillment, self._throttles, self._refusals)
         self.recovery = Recovery(plugin, name, catalog, self.fulfillment, self._receipts)
+        self.fulfillment.restores = Restores(plugin, name, self.fulfillment, self._receipts)
         self._orders = Orders(plugin, name, catalog, self.fulfillment, self._throttles, self.recovery)
         super().__init__(plugin, name)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypedDict
+from typing import TYPE_CHECKING, Any, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.parts import part
@@ -29,6 +29,9 @@ from connserver.parts.purchases.stores import Transaction
 from connserver.parts.schedules import DAY_S
 from connserver.plugin.verdicts import raise_returned_error
 from connserver.protocol.ids import named_id
+
+if TYPE_CHECKING:
+    from connserver.parts.purchases.restores import Restores
 
 Handler = Callable[[Context, Any, dict[str, Any]], object]
 
@@ -107,6 +110,8 @@ class Fulfillment(part.Part):
     """The handlers of `PurchaseRecord`. Only the game's handlers run on the player."""
 
     Record = PurchaseRecord
+    restores: Restores
+    """Set by the checkout, because it depends on this class."""
 
     def __init__(self, plugin: Plugin, name: str, catalog: Catalog, handlers: Handlers) -> None:
         self._catalog, self._stores, self._handlers = catalog, catalog.stores, handlers
@@ -363,6 +368,7 @@ class Fulfillment(part.Part):
         if units <= 0:
             return {"purchase": describe(paid, 0)}
         paid.held += units
+        self.restores.record_delivery(ctx, paid)
         raise_returned_error(self._handlers.deliver(ctx, me, describe(paid, units)))
         ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, units))
         if self._catalog.is_unlock(paid):
@@ -372,7 +378,8 @@ class Fulfillment(part.Part):
     def _finish(self, ctx: Context, record: PurchaseRecord) -> None:
         record.state, record.problem, record.retry_s = "delivered", "", 0.0
         ctx.timer("next", on=record).cancel()
-        ctx.call(record, self._acknowledge)
+        if not record.is_acknowledged:
+            ctx.call(record, self._acknowledge)
 
     def _without_goods(self, record: PurchaseRecord) -> Result:
         if record.is_moved:  # another player has restored it meanwhile
@@ -425,5 +432,6 @@ class Fulfillment(part.Part):
         if refunded is not None and (units := _excess(refunded)):
             purchase = {**describe(refunded, units), "reason": refunded.refund_reason}
             refunded.held, refunded.problem = refunded.held - units, ""
+            self.restores.record_refund(ctx, refunded)
             ctx.tell(me, f"{self.name}.refund", purchase=purchase)
             raise_returned_error(self._handlers.on_refund(ctx, me, purchase))

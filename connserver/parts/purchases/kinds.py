@@ -10,6 +10,7 @@ from connserver import Context, Object, Ref, sensitive
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
+from connserver.parts.purchases.stores import Transaction
 from connserver.plugin.fixed_options import NEEDED_BY, RECEIPTS
 
 State = Literal["pending", "paid", "delivered", "cancelled", "refunded"]
@@ -118,6 +119,13 @@ def has_goods(record: PurchaseRecord) -> bool:
     """Whether `deliver` runs for a record. Restored and shared unlocks only count as owned."""
     # During an upgrade, an earlier release can deliver a shared one.
     return record.held > 0 or not (record.is_restored or record.is_shared)
+
+
+def sale_of(record: PurchaseRecord) -> Transaction:
+    """Return what a store has said about a record's purchase."""
+    names = ("quantity", "order_number", "at", "is_sandbox", "is_shared", "token", "buyer")
+    fields = {name: getattr(record, name) for name in names}
+    return Transaction(id=record.transaction, product=record.product_id, **fields)
 
 
 def owner_name(store: str, transaction: str) -> str:

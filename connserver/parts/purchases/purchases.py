@@ -17,7 +17,7 @@ from connserver.parts.purchases.catalog import Catalog
 from connserver.parts.purchases.checkout import Checkout
 from connserver.parts.purchases.fulfillment import Handlers, RedeemedPurchase
 from connserver.parts.purchases.kinds import digest
-from connserver.parts.purchases.refusals import refusal
+from connserver.parts.purchases.refusals import DELIVERED_OR_VOID, refusal
 from connserver.parts.purchases.stores import Product, Store
 from connserver.plugin.fixed_options import RECEIPTS, Shop
 from connserver.plugin.verdicts import raise_returned_error
@@ -186,9 +186,22 @@ class Purchases(part.Part):
         ctx.objects.create(
             self.Delivery, near=me, player=me.named, claim=claim, purchase=purchase, at=ctx.now
         )
+        ctx.record("payment", f"{self.name} {purchase['id']}", self._restore_delivery, purchase=purchase)
         raise_returned_error(self._deliver_goods(ctx, me, purchase))
         ctx.call(ctx.objects.named(self.Claim, claim), self._confirm)
         return {"purchase": purchase}
+
+    @part.internal("restore-delivery")
+    def _restore_delivery(self, ctx: Context, me: Object, purchase: dict[str, Any]) -> Reply:
+        return ctx.call(me, self._redeliver, then=self._on_redelivered, purchase=purchase)
+
+    @part.internal("redeliver", payment=True)
+    def _redeliver(self, ctx: Context, me: Object, purchase: dict[str, Any]) -> Reply | Result:
+        return self._request_claim(ctx, me, Result(purchase))
+
+    @part.internal("redelivered")
+    def _on_redelivered(self, ctx: Context, me: Object, result: Result) -> Result:
+        return Result() if result.code in DELIVERED_OR_VOID else result
 
     @part.internal("confirm")
     def _confirm(self, ctx: Context, me: Claim) -> None:

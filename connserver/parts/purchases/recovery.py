@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment
-from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, is_upgraded
+from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, is_upgraded, sale_of
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Transaction
@@ -105,9 +105,7 @@ class Recovery(part.Part):
         is_paid = record.state == "paid" or (record.state == "pending" and record.is_confirmed)
         is_owed = is_paid and has_goods(record) and not record.held
         if is_upgraded(ctx) and (is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record))):
-            names = ("quantity", "order_number", "at", "is_sandbox", "is_shared", "token", "buyer")
-            fields = {name: getattr(record, name) for name in names}
-            sale = Transaction(id=record.transaction, product=record.product_id, **fields)
+            sale = sale_of(record)
             owners = self._fulfillment.owners
             owner = owners.owner_of(ctx, record.store, sale.id)
             ctx.call(owner, owners.give_up, record=record.ref, store=record.store, sale=sale, is_owed=is_owed)

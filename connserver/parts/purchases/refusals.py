@@ -22,6 +22,9 @@ REASONS: Final = {
     "refunded": "this purchase was refunded",
 }
 
+DELIVERED_OR_VOID: Final = ("already_redeemed", "receipt_taken", "refunded")
+"""After these refusals, nothing is owed for a purchase that the ledger has repeated."""
+
 
 def refusal(code: str) -> Refused:
     """Return the reason why a request delivers nothing."""

@@ -1,8 +1,8 @@
 """Stores the answers to HTTP requests, so that retries are idempotent.
 
-Payment providers repeat and reorder their webhooks, so the answer to a request with a key is retained for
-days. It is stored in the partition of the object that answered, at an id derived from a hash of the key, so a
-starting worker has no index to load.
+An answer is stored in the partition of the object that answered, at an id derived from a hash of the key, so
+a starting worker has no index to load. A webhook with a key is here only until it has succeeded; see
+`webhooks`.
 
 Invariant: an answer is in the same log entry as the changes that its request made.
 """
@@ -10,14 +10,14 @@ Invariant: an answer is in the same log entry as the changes that its request ma
 from __future__ import annotations
 
 from collections.abc import Callable
-from hashlib import blake2b
 from math import inf
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, Final
 
-from connserver.protocol.ids import FIRST_NAMED_LOCAL, object_id, partition_of
+from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
 from partition.features.http.progress import Progress
+from partition.features.ledger.entries import SLOT_IDS, Slot
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.kernel.turn import TurnBuilder
@@ -26,8 +26,6 @@ from partition.objects.erased_user import ErasedUser
 from partition.objects.schema.kinds import STORED_ANSWER
 from partition.objects.store import Store
 
-SLOT_IDS: Final = 8
-"""The number of ids that a key's hash selects; the first free one is used. Named objects share this range."""
 SCAN_PAGE: Final = 1_024
 """The number of answers that are examined at once for expiry or erasure."""
 SCAN_PAUSE_S: Final = 1.0
@@ -60,24 +58,10 @@ class StoredAnswer(StoredRecord):
         return self.until <= now and not (self.progress is not None and self.progress.parked)
 
 
-class AnswerSlot(NamedTuple):
-    """The location of an answer: the first of its SLOT_IDS ids, and a key that resolves collisions."""
-
-    first: int
-    key: int
-
-
-def slot_of(partition: int, name: str) -> AnswerSlot:
-    """Return the slot for the request with this key, in the partition that answers it."""
-    digest = int.from_bytes(blake2b(name.encode(), digest_size=16, person=b"connserver").digest(), "big")
-    local = digest >> 64 & (FIRST_NAMED_LOCAL - SLOT_IDS) | FIRST_NAMED_LOCAL
-    return AnswerSlot(object_id(partition, local), digest & (1 << 63) - 1)
-
-
-def slot_of_request(request: PendingRequest) -> AnswerSlot:
+def slot_of_request(request: PendingRequest) -> Slot:
     """Return the slot that a pending request carries."""
     assert isinstance(request.key, int)
-    return AnswerSlot(request.session, request.key)
+    return Slot(request.session, request.key)
 
 
 class HttpAnswers:
@@ -87,9 +71,9 @@ class HttpAnswers:
         self._objects = objects
         self._store = store
         self._turn = turn
-        self._waiting: dict[AnswerSlot, list[RequestSource]] = {}
+        self._waiting: dict[Slot, list[RequestSource]] = {}
         """For each request in progress, the duplicates that wait for its answer."""
-        self._contents: dict[AnswerSlot, int] = {}
+        self._contents: dict[Slot, int] = {}
         """The content hash of each request in progress that started on this worker."""
         self._after = 0
         self._due = inf
@@ -99,25 +83,30 @@ class HttpAnswers:
         if self._store.partitions(StoredAnswer.KIND):
             self._due = self._turn.now + SCAN_INTERVAL_S
 
-    def find(self, slot: AnswerSlot) -> StoredAnswer | None:
+    def find(self, slot: Slot) -> StoredAnswer | None:
         """The stored answer, which may be in progress."""
         match = self._lookup(slot)
         return match[1] if match is not None and not match[1].is_expired(self._turn.now) else None
 
-    def _lookup(self, slot: AnswerSlot) -> tuple[int, StoredAnswer] | None:
+    def is_answered(self, slot: Slot) -> bool:
+        """Whether a request has a final answer."""
+        stored = self.find(slot)
+        return stored is not None and stored.body is not None and stored.progress is None
+
+    def _lookup(self, slot: Slot) -> tuple[int, StoredAnswer] | None:
         for oid in range(slot.first, slot.first + SLOT_IDS):
             stored = self._objects.get(oid, StoredAnswer)
             if stored is not None and stored.key == slot.key:
                 return oid, stored
         return None
 
-    def conflicts(self, slot: AnswerSlot, content: int) -> bool:
+    def conflicts(self, slot: Slot, content: int) -> bool:
         """Whether this key was already used for a request with different content."""
         stored = self.find(slot)
         present = self._contents.get(slot, 0) if stored is None else stored.content
         return 0 not in (present, content) and present != content
 
-    def join_pending(self, slot: AnswerSlot, source: RequestSource) -> bool:
+    def join_pending(self, slot: Slot, source: RequestSource) -> bool:
         """If a request with this key is in progress, add `source` to its recipients and return True."""
         stored = self.find(slot)
         if slot not in self._waiting and (stored is None or stored.body is not None):
@@ -155,18 +144,18 @@ class HttpAnswers:
         )
         self._due = min(self._due, until)
 
-    def mark(self, slot: AnswerSlot, *, until: float) -> None:
+    def mark(self, slot: Slot, *, until: float) -> None:
         """Store a bare expiry time in a slot that no request uses. Every release deletes it once it
         expires.
         """
         self._put(slot, StoredAnswer(slot.key, until))
 
-    def size(self, slot: AnswerSlot) -> int:
+    def size(self, slot: Slot) -> int:
         """The bytes that are stored for a request."""
         match = self._lookup(slot)
         return self._store.size_of(match[0]) if match is not None else 0
 
-    def _put(self, slot: AnswerSlot, record: StoredAnswer) -> None:
+    def _put(self, slot: Slot, record: StoredAnswer) -> None:
         match = self._lookup(slot)
         ids = range(slot.first, slot.first + SLOT_IDS)
         oid = (

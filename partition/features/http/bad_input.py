@@ -48,7 +48,14 @@ class TrackedRequest(HttpRequest):
         """The headers in which `verify_hmac` has found a valid signature."""
         return set()
 
+    @cached_property
+    def selected(self) -> dict[str, str]:
+        """What the route's `key` and `on` functions have returned so far."""
+        return {}
+
     def verify_hmac(self, key: str | bytes, header: str, **options: Any) -> None:
+        if self.is_replay and header.lower() in self.verified:
+            return  # the secret may have been replaced since
         super().verify_hmac(key, header, **options)
         self.verified.add(header)
 
@@ -60,11 +67,15 @@ class WatchedRequest(TrackedRequest):
     reads: list[tuple[Any, bool]] = field(default_factory=list, hash=False, repr=False)
 
     @classmethod
-    def of(cls, request: HttpRequest) -> WatchedRequest:
+    def of(cls, request: TrackedRequest) -> WatchedRequest:
         """A copy of a request, from which nothing has been read."""
         reads: list[tuple[Any, bool]] = []
         headers = _Fields(request.headers, reads, is_json=False)
-        return cls(request.method, request.target, headers, request.body, reads)
+        watched = cls(
+            request.method, request.target, headers, request.body, reads, is_replay=request.is_replay
+        )
+        watched.__dict__["verified"] = request.verified  # a signature counts even if the function then fails
+        return watched
 
     @property
     def query(self) -> dict[str, str]:

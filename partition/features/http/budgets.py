@@ -15,7 +15,8 @@ from connserver.protocol.ids import partition_of
 from connserver.runtime.rate_limits import Buckets
 from connserver.util.addresses import is_limited
 from partition.features.dispatcher import Dispatcher
-from partition.features.http.answers import AnswerSlot, HttpAnswers, slot_of, slot_of_request
+from partition.features.http.answers import HttpAnswers, slot_of_request
+from partition.features.ledger.entries import Slot, slot_of
 from partition.messages.callers import Caller
 from partition.messages.pending_requests import PendingRequest
 
@@ -36,7 +37,7 @@ class Budget(NamedTuple):
 
     key: tuple[int | str, int]
     size: int
-    saved_at: AnswerSlot | None = None
+    saved_at: Slot | None = None
 
 
 class HttpBudgets:
@@ -46,7 +47,7 @@ class HttpBudgets:
         self._answers = answers
         self._dispatcher = dispatcher
         self._buckets = Buckets[tuple[int | str, int]]()
-        self._admitted: dict[AnswerSlot, list[Budget]] = {}
+        self._admitted: dict[Slot, list[Budget]] = {}
 
     def admit(self, request: PendingRequest, caller: Caller, address: str, now: float) -> None:
         """ClientError if the sender of a new request has used up a budget, or the worker lacks memory."""

@@ -21,43 +21,47 @@ from connserver.plugin.http import KEY_HEADER, HttpResponse, path_of
 from connserver.protocol.hello import read_build
 from connserver.protocol.ids import named_id, object_id, partition_of
 from connserver.protocol.model import Message, pack
-from connserver.protocol.names import user_name_problem
 from connserver.protocol.records import record_reader, replace
-from partition.declared.plugin_table import HttpRoute, id_of_named
+from partition.declared.plugin_table import HttpRoute
 from partition.features.core import Core
 from partition.features.dispatcher import missing_role
-from partition.features.http.answers import AnswerSlot, HttpAnswers, slot_of
+from partition.features.http.answers import HttpAnswers
 from partition.features.http.bad_input import TrackedRequest
 from partition.features.http.budgets import HttpBudgets
-from partition.features.http.steps import HttpSteps, Payment
+from partition.features.http.routes import handler_run, select, target_of
+from partition.features.http.steps import HttpSteps
 from partition.features.http.users import HttpUsers
+from partition.features.http.webhook_replays import WebhookReplays
+from partition.features.http.webhooks import (
+    HTTP,
+    IN_LEDGER_S,
+    WEBHOOK_CALLER,
+    Arrival,
+    Webhooks,
+    caller_of_entry,
+)
+from partition.features.ledger.entries import Slot, slot_of
 from partition.features.sessions.auth.access import call_user_method
+from partition.features.sessions.auth.gate import restoring
 from partition.features.sessions.people import People
 from partition.features.sessions.services import SessionServices
 from partition.kernel.executor import RequestMustWait
-from partition.kernel.handlers import policies
 from partition.kernel.handlers.effects import Outcome
-from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.missing_objects import name_missing_object
-from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.callers import Caller
 from partition.messages.pending_requests import UNKEYED_RETENTION_S, PendingRequest, RequestSource, pack_reply
 from partition.objects.schema.kinds import USER
-
-HTTP: Final = "http"
-"""The `msg` of replies to gateways."""
 
 BUILD_HEADER: Final = "connserver-build"
 
 DAY_S: Final = 86_400
 PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
-"""Retention for a key that a plugin extracts from a request. Payment providers retry for weeks."""
+"""Retention for a plugin's key that is not in the ledger: that of a user's request, or during an upgrade."""
 HEADER_KEY_RETENTION_S: Final = DAY_S
 """Retention for an Idempotency-Key header, which programs use for their own retries."""
 OTHER_CONTENT: Final = (
     "this Idempotency-Key was already used for a different request; use a unique key for each"
 )
-WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
-"""The caller of routes that need no token."""
 
 _read = record_reader(HttpCall)
 
@@ -91,19 +95,26 @@ class HttpRequests:
         self._answers = answers
         self._users = HttpUsers(core, sessions)
         self._budgets = HttpBudgets(answers, core.dispatcher)
-        self._steps = HttpSteps(core, answers, self._users, self._budgets)
+        self._webhooks = Webhooks(core)
+        self._steps = HttpSteps(core, answers, self._users, self._budgets, self._webhooks)
+        self.replays = WebhookReplays(core, answers, self._steps)
 
     def request(self, source: RequestSource, body: bytes) -> None:
         """Answer a request, or redirect it to the group that does."""
         http_call, send = _read(body), self._core.reply_sender.send
         sent = TrackedRequest(http_call.method, http_call.target, http_call.headers, http_call.body)
+        route = None
         try:
+            if self._core.ledger.is_replaying:
+                raise restoring()
             route = self._route(http_call)
             if isinstance(route, HttpResponse):
                 send(source, pack({"msg": HTTP, "status": 0, **route.to_message()}))
                 return
             key, target = self._choose(http_call, sent, route, source)
         except ClientError as error:
+            if isinstance(route, HttpRoute) and _may_deliver(route, sent):
+                self._webhooks.rejected(Arrival(route, sent, sent.selected.get("key", "")), error)
             send(source, refusal(error))
             return
         if (elsewhere := self._elsewhere(http_call, target)) is not None:
@@ -118,27 +129,28 @@ class HttpRequests:
         with self._people.request_from(http_call.address):
             try:
                 caller, claims = self._authenticate(http_call, route, target)
+                if key.kept_s == IN_LEDGER_S:
+                    caller = caller_of_entry(slot)
                 if self._answers.conflicts(slot, key.content):
                     raise ClientError("conflict", OTHER_CONTENT)
                 if self._join_earlier(slot, source):
                     return
+                self._track(request, route, sent, key, target)
                 if self._steps.resume(request):
-                    self._track(request, route, sent, key, target)
                     return
                 if caller.user:
                     method = route.run if route else self._core.plugins.methods[http_call.call]
                     self._gate.check_http(method, caller, http_call.address, claims)
-                if (
-                    caller.user or key.kept_s != PLUGIN_KEY_RETENTION_S
-                ):  # a payment provider's webhook has no budget
+                is_payment = not caller.user and key.kept_s >= PLUGIN_KEY_RETENTION_S
+                if not is_payment:
                     self._budgets.admit(request, caller, http_call.address, self._core.turn.now)
                 request = self._open_user(request, caller)
             except ClientError as error:
+                self._webhooks.forget(request)
                 send(source, refusal(error))
                 return
-            self._track(request, route, sent, key, target)
             try:
-                outcome = self._run(http_call, sent, route, target, caller)
+                outcome = self._run(http_call, sent, route, target, slot, caller)
             except RequestMustWait:
                 self._steps.withdraw(request, caller)
                 raise
@@ -147,13 +159,9 @@ class HttpRequests:
     def _track(
         self, request: PendingRequest, route: HttpRoute | None, sent: TrackedRequest, key: Key, target: Target
     ) -> None:
-        """Follow a request that may deliver goods. A GET without `key` is only a lookup."""
-        if route is not None and not route.is_users and (route.run.payment or sent.method != "GET"):
-            path, key_text = (
-                f"{sent.method} {sent.path}",
-                key.text.partition(" ")[2] if request.has_key else "",
-            )
-            self._steps.track(request, Payment(path, key_text, target.name, route.run, sent.verified))
+        if route is not None and _may_deliver(route, sent):
+            key_text = key.text.partition(" ")[2] if request.has_key else ""
+            self._webhooks.track(request, Arrival(route, sent, key_text, target.me or 0, target.name))
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
         try:
@@ -162,8 +170,11 @@ class HttpRequests:
             self._budgets.cancel(request)
             raise
 
-    def _join_earlier(self, slot: AnswerSlot, source: RequestSource) -> bool:
+    def _join_earlier(self, slot: Slot, source: RequestSource) -> bool:
         """If this duplicates a finished or running request, give `source` its answer and return True."""
+        if (recorded := self._webhooks.answer(slot)) is not None:
+            self._core.reply_sender.send(source, recorded)
+            return True
         known = self._answers.find(slot)
         if known is not None and known.body is not None and known.progress is None:
             self._core.reply_sender.send(source, known.body)
@@ -192,18 +203,12 @@ class HttpRequests:
         """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
         core, selection = self._core, dict[str, Any]()
         if route is not None:
-            choice = Invocation(
-                policies.REQUEST, route.choose, None, SYSTEM_CALLER, partition=core.first_partition
-            )
-            choice.positional = [sent]
-            outcome = core.executor.execute_now(choice)
-            if outcome.error is not None:
-                raise outcome.error
-            selection = outcome.result if isinstance(outcome.result, dict) else {}
+            selection = select(core, route.choose, sent)
         elif KEY_HEADER in http_call.headers:
             selection = {"header": http_call.headers[KEY_HEADER]}
         if "key" in selection:
-            key = Key(f"key {selection['key']}", PLUGIN_KEY_RETENTION_S)
+            is_recorded = route is not None and not route.is_users and core.ledger.is_enabled
+            key = Key(f"key {selection['key']}", IN_LEDGER_S if is_recorded else PLUGIN_KEY_RETENTION_S)
         elif "header" in selection:
             key = Key(f"header {selection['header']}", HEADER_KEY_RETENTION_S, _content_of(http_call))
         else:
@@ -214,18 +219,15 @@ class HttpRequests:
                 reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
                 raise ClientError("unauthorized", reason)
             name = login.user
-            me = named_id(USER, name)
-        elif (cls := route.run.signature.me) is None:
+            me: int = named_id(USER, name)
+        elif route.run.signature.me is None:
             has_key = key.kept_s > UNKEYED_RETENTION_S
             return key, Target(
                 partition_of(named_id(HTTP, key.text)) if has_key else core.first_partition, None, ""
             )
         else:
             name = str(selection["name"])
-            kind = core.plugins.kinds.by_class.get(cls) or core.plugins.kind_of_user()
-            me = id_of_named(kind, core.plugins, name)
-            if route.run.create and me == named_id(USER, name) and (problem := user_name_problem(name)):
-                raise ClientError("bad_argument", problem)
+            me = target_of(core.plugins, route, name)
         return key, Target(partition_of(me), me, name)
 
     def _elsewhere(self, http_call: HttpCall, target: Target) -> Message | None:
@@ -272,6 +274,7 @@ class HttpRequests:
         sent: TrackedRequest,
         route: HttpRoute | None,
         target: Target,
+        slot: Slot,
         caller: Caller,
     ) -> Outcome:
         dispatcher, executor = self._core.dispatcher, self._core.executor
@@ -279,9 +282,8 @@ class HttpRequests:
             return call_user_method(
                 self._core.outcomes, http_call.call, http_call.arguments, caller, self._core.turn.now
             )
-        invocation = Invocation(policies.HTTP_ROUTE, route.run, target.me, caller, partition=target.partition)
+        invocation = handler_run(route, target.me, target.name, slot, caller)
         invocation.positional = [sent]
-        invocation.named = target.name if route.run.create else ""
         outcome = executor.execute_now(invocation)
         if target.me is not None and not route.run.create:
             name_missing_object(outcome, dispatcher, target.me, target.name)
@@ -293,7 +295,12 @@ def refusal(error: ClientError) -> bytes:
     return pack_reply(HTTP, None, {**error.fields()})
 
 
-def _slot(http_call: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> AnswerSlot:
+def _may_deliver(route: HttpRoute, sent: TrackedRequest) -> bool:
+    """Whether a request is a webhook that may deliver goods. A GET without `key` is only a lookup."""
+    return not route.is_users and bool(route.run.payment or sent.method != "GET")
+
+
+def _slot(http_call: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> Slot:
     scope = http_call.call if route is None else route.key_scope
     return slot_of(target.partition, f"{scope} {target.me} {key.text}")
 

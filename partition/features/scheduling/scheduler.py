@@ -6,6 +6,7 @@ from partition.features.background.jobs import Jobs
 from partition.features.core import Core
 from partition.features.http.answers import HttpAnswers
 from partition.features.inputs.runs import InputRuns
+from partition.features.ledger.replay import Replayer
 from partition.features.rooms.services import RoomServices
 from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.features.scheduling.periodic_tasks import PeriodicTasks
@@ -37,6 +38,7 @@ class Scheduler:
         http_answers: HttpAnswers,
         jobs: Jobs,
         searches: Searches,
+        replayer: Replayer,
     ) -> None:
         outcomes, router, turn = core.outcomes, core.router, core.turn
         self.sweeps = Sweeps(
@@ -52,6 +54,7 @@ class Scheduler:
         self.ticks.schedule(
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
+                replayer,
                 core.executor,
                 core.timer_runs,
                 inputs.deferred,
@@ -74,6 +77,7 @@ class Scheduler:
                 self.rewrites,
                 expiry,
                 http_answers,
+                core.ledger,
                 self.delayed_writes,
                 core.stops,
             ],
@@ -83,6 +87,7 @@ class Scheduler:
                 waiting_logins,
                 expiry,
                 http_answers,
+                core.ledger,
                 core.states,
                 core.scans,
                 self.rewrites,

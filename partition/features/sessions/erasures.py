@@ -38,6 +38,8 @@ from partition.features.background.jobs import Jobs
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.host import Host
 from partition.features.http.answers import HttpAnswers
+from partition.features.ledger.blanking import Blanking
+from partition.features.ledger.recording import OPERATOR, Recording
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.auth.roles import UserRoles
 from partition.features.sessions.deletion_handlers import about_deleted_user, reads_last_fields
@@ -109,11 +111,15 @@ class Erasures:
         jobs: Jobs,
         avatars: AvatarDeletions,
         host: Host,
+        recording: Recording,
+        blanking: Blanking,
     ) -> None:
         self.purge = host.purge
         self._on_erased = host.on_user_erased
         self._jobs = jobs
         self._avatars = avatars
+        self._recording = recording
+        self._blanking = blanking
         self._objects = objects
         self._outcomes = outcomes
         self._router = router
@@ -132,8 +138,8 @@ class Erasures:
         """By user, the erasures whose phase 2 waits for nothing else."""
         self._is_purging = False
         avatars.finished.connect(self._on_avatars_deleted)
-        outcomes.handle(Erase, lambda effect, caller, request: self._request(effect.name))
-        router.handle(EraseUser, lambda operation: self.begin(operation.name))
+        outcomes.handle(Erase, lambda effect, caller, request: self._request(effect))
+        router.handle(EraseUser, lambda operation: self.begin(operation.name, source=operation.source))
         router.handle(EraseEvents, self._on_erase_events)
         router.handle(EventsErased, self._on_events_erased)
 
@@ -153,6 +159,10 @@ class Erasures:
                 with suppress(PluginLoadError, *PACK_ERRORS):  # its handlers fail with the reason
                     self._store(oid, replace(record, last=image_in_schema(kind, record.last)))
 
+    def is_erasing(self, user: int) -> bool:
+        """Whether a user's objects have yet to be erased."""
+        return user in self._locked_out
+
     def refusal(self, name: str) -> ClientError | None:
         """The error for a login of a user who is being erased."""
         if not self._locked_out or named_id(USER, name) not in self._locked_out:
@@ -169,17 +179,21 @@ class Erasures:
 
     # --- phase 1: sessions and rooms ---
 
-    def _request(self, name: str) -> None:
-        self._router.send(named_id(USER, name), EraseUser(name))
+    def _request(self, effect: Erase) -> None:
+        self._router.send(named_id(USER, effect.name), EraseUser(effect.name, effect.handler))
 
-    def begin(self, name: str, by: str = "") -> None:
-        """Begin to erase a user of this group, unless that has begun. `by`: the name of an operator."""
+    def begin(self, name: str, by: str = "", *, source: str = OPERATOR) -> None:
+        """Begin to erase a user of this group, unless that has begun.
+
+        `by` is the name of an operator, and `source` what the ledger shows.
+        """
         user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
         if user in self._locked_out:
             return
         oid = self._objects.allocate(partition_of(user))
         action = new_action(self._outcomes.now, dispatcher.random).to_bytes(16, "big")
         self._store(oid, Erasure(name, action, by))
+        self._recording.erasure(user, source)
         self._terminator.kick(user, deletes_guest=False)
         self._router.send(0, EraseEvents(oid, name, 0))
 
@@ -188,7 +202,9 @@ class Erasures:
         if failing := self._failing_method(user.user):
             self._router.send(operation.record, EventsErased(operation.record, operation.first, failing))
             return
-        following = self._rooms.erase_events(user, operation.first)
+        next_event = self._rooms.erase_events(user, operation.first)
+        next_payment = self._blanking.blank_mentions(user, operation.first)
+        following = min(filter(None, (next_event, next_payment)), default=None)
         if following is None:
             self._jobs.erase(user.user)
             self._outcomes.executor.discarded.erase(user.user)
@@ -272,6 +288,7 @@ class Erasures:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
             return
         self._jobs.erase(named_id(USER, record.name))  # those that have been started since phase 1
+        self._blanking.blank_user(user)
         self._http_answers.erase(self._erased_user(oid))
         remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard, again)
         if remaining:
@@ -294,6 +311,7 @@ class Erasures:
             return
         self._outcomes.executor.discarded.erase(user)  # what the deletions have discarded since phase 1
         self._on_erased(record.name)
+        self._blanking.end_erasure(user)
         if self.purge is None:
             self._finish(oid)
         else:

@@ -60,6 +60,8 @@ class SessionServices:
             jobs=jobs,
             avatars=core.avatar_deletions,
             host=core.host,
+            recording=core.recording,
+            blanking=core.blanking,
         )
         self.logins = Logins(
             sessions=sessions,

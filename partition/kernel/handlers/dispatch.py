@@ -328,7 +328,12 @@ class BaseDispatcher(ABC):
         if transaction.borrowed:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
-            mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
+            mark_payment(
+                outcome,
+                caller,
+                context.method.name,
+                [*targets, *(each.live for each in transaction.borrowed.values())],
+            )
         return outcome if self.causes is None else self._record_run(outcome, caller, context.method, targets)
 
     def _record_run(

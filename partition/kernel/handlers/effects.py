@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.limits import CALLBACK_SENDS_BYTES
+from connserver.plugin.context import FactType
 from connserver.protocol.model import Message, Value, pack
 from partition.messages.callers import Caller
 from partition.messages.launches import Launch
@@ -142,6 +143,23 @@ class Erase(Struct, frozen=True, kw_only=True):
     """`ctx.erase_user(user)`: erases the user with this login name."""
 
     name: str
+    handler: str
+
+
+class RecordFact(Struct, frozen=True, kw_only=True):
+    """`ctx.record(…)` in `handler`: adds an entry about the object `target` and its `name` to the ledger.
+
+    Without a `method`, a restore can only list it.
+    """
+
+    type: FactType
+    key: str
+    partition: int
+    target: int
+    name: str
+    handler: str
+    method: str = ""
+    arguments: Message = field(default_factory=dict)
 
 
 class Call(Struct, frozen=True, kw_only=True):
@@ -312,6 +330,7 @@ CallEffect: TypeAlias = (
     | Kick
     | UpdateProfile
     | Erase
+    | RecordFact
     | Call
     | EachObject
     | SetTimer
@@ -338,6 +357,7 @@ _LOGGED_FIELD: dict[type[CallEffect], str] = {
     SetTimer: "arguments",
     Background: "arguments",
     StartJob: "arguments",
+    RecordFact: "arguments",
 }
 
 

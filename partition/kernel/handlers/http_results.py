@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, cast
 
+from connserver.errors import ClientError
 from connserver.plugin.http import RESPONSE, Envelope, HttpResponse
 from connserver.plugin.results import Result
 from connserver.plugin.values import outgoing
@@ -70,6 +71,11 @@ def is_error_response(result: Value) -> bool:
     response = result.get(RESPONSE) if isinstance(result, Envelope) else None
     status = response.get("status") if isinstance(response, dict) else None
     return isinstance(status, int) and status >= HTTPStatus.BAD_REQUEST
+
+
+def error_of_response(result: Any) -> ClientError:
+    """Describe a result that `is_error_response`, for operators."""
+    return ClientError("refused", f"the handler has answered with status {result[RESPONSE]['status']}")
 
 
 def as_sent(request: PendingRequest, outcome: Outcome, caller: Caller, *, unchanged: bool) -> Return:

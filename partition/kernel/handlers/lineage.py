@@ -2,7 +2,7 @@
 
 A *lineage* is a 64-bit hash. A timer gets a new one when it is set. Each run of a handler derives its own
 from that of its `Caller`, and passes a further one to each of its calls, timers and jobs. A job's ID follows
-from that. Work that no timer has caused has the lineage 0, and its jobs get random IDs.
+from that. A webhook in the ledger has the lineage of its key. Other work has 0, and its jobs get random IDs.
 
 A restored game can take another course. Work is therefore identified by its target, method and arguments,
 and not by its position: a prize for another winner is another job, and one more call shifts no others.

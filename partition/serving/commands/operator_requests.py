@@ -42,7 +42,13 @@ from partition.objects.schema.kinds import Kind
 from partition.objects.schema.masking import Masking
 from partition.objects.search.text_search import TextSearch
 from partition.objects.transaction import ObjectLent
-from partition.serving.commands import client_api, job_requests, secret_requests, world_requests
+from partition.serving.commands import (
+    client_api,
+    job_requests,
+    ledger_requests,
+    secret_requests,
+    world_requests,
+)
 from partition.serving.commands.waiting_commands import StartsTransaction
 from partition.serving.primary import Primary
 from partition.serving.quarantine import Quarantine
@@ -454,6 +460,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     recovery.RecallLoans.handled_by(_recall_loans),
     status.GetWorkerUsage.handled_by(_get_usage),
     status.AllowProfiler.handled_by(_allow_profiler),
+    *ledger_requests.HANDLERS,
     *secret_requests.HANDLERS,
     *world_requests.HANDLERS,
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from partition.declared.plugin_table import PluginTable
+from partition.features.ledger.entries import may_have_webhooks
 from partition.objects.schema.kinds import STORED_ANSWER
 from partition.objects.store import Store
 from partition.versions.compatibility.fixed_options import FixedOptions, remembered_ledgers
@@ -14,7 +15,7 @@ from partition.versions.compatibility.ledgers import Ledger
 def key_scopes_in_use(store: Store, remembered: FixedOptions) -> list[str]:
     """The scopes of all routes that have run with a `key`; none if the group has no stored response."""
     scopes = [name for name, ledger in remembered_ledgers(remembered).items() if not ledger.shop]
-    return sorted(scopes) if store.partitions(STORED_ANSWER) else []
+    return sorted(scopes) if store.partitions(STORED_ANSWER) or may_have_webhooks(store) else []
 
 
 def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: FixedOptions) -> None:

@@ -68,6 +68,12 @@ class TurnedAway(ClientError):
         return {**super().fields(), "gate": True}
 
 
+def restoring() -> TurnedAway:
+    """Return the error for all clients while a restore's bans and passwords are being applied again."""
+    reason = "the game is starting after a restore; try again shortly"
+    return TurnedAway("unavailable", reason, code="restoring", retry_after_ms=1_000)
+
+
 class Gate:
     """Asks the gates of all plugins. The first objection counts."""
 
@@ -76,6 +82,7 @@ class Gate:
         self._dispatcher = core.dispatcher
         self._sessions = core.sessions
         self._turn = core.turn
+        self._ledger = core.ledger
         self._people = people
         self._presence = presence
         self._unchecked: list[Session] = []
@@ -84,6 +91,11 @@ class Gate:
         self._interval_began = -inf
         self._timeouts: dict[Method, tuple[int, float]] = {}
         """By gate: its consecutive timeouts, and the time of the last."""
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether nobody may log in yet, whatever the plugins say."""
+        return self._ledger.is_replaying
 
     # --- requests, which may get RequestMustWait ---
 
@@ -109,6 +121,8 @@ class Gate:
 
     def resume_refusal(self, session: Session, build: int, address: str) -> ClientError | None:
         """Return why a session may not continue on a new connection."""
+        if self.is_restoring:
+            return restoring()
         error = self._ask(LOGIN, replace(caller_of_session(session), build=build), address, session.claims)
         if error is None or isinstance(error, GateFailed | Blocked):
             return None

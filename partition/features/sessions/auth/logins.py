@@ -15,7 +15,7 @@ from connserver.protocol.model import Message, Value
 from connserver.protocol.records import convert, replace
 from connserver.runtime.rate_limits import AddressLimit
 from partition.features.dispatcher import GroupOutcomes
-from partition.features.sessions.auth.gate import Gate, TurnedAway
+from partition.features.sessions.auth.gate import Gate, TurnedAway, restoring
 from partition.features.sessions.auth.login_handlers import bind_continuation, refuses_build
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.erasures import Erasures
@@ -176,6 +176,8 @@ class Logins:
 
         Raises LoginMustWait, so the request must not have had an effect yet.
         """
+        if self._gate.is_restoring:  # first, because a client forgets credentials that are rejected
+            return LoginGrant(), restoring()
         address, now = login.address, self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:

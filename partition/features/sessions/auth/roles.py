@@ -54,7 +54,12 @@ class UserRoles:
             raise ValueError(
                 f"{name} would have {len(roles)} roles; at most {USER_ROLES} are allowed: remove some"
             )
-        if roles != had:
+        self.replace(name, roles)
+
+    def replace(self, name: str, roles: frozenset[str]) -> None:
+        """Give a user exactly these roles."""
+        user = named_id("user", name)
+        if roles != self.of(user):
             self._write(user, name, roles)
 
     def forget(self, user: int) -> None:

@@ -386,7 +386,9 @@ def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_pa
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
-def test_a_late_thread_does_not_load_a_replaced_plugin_set(world: World, tmp_path: Path, is_promoted: bool) -> None:
+def test_a_late_thread_does_not_load_a_replaced_plugin_set(
+    world: World, tmp_path: Path, is_promoted: bool
+) -> None:
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
     load_late = backup.deferred_load(world.store)
     world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1"))

@@ -61,8 +61,8 @@ def alerts(world: TestWorld) -> int:
 def test_the_alert_has_what_a_refund_needs(path: str) -> None:
     world = TestWorld([shop()])
     assert send(world, path) == 404
-    text = str(world.discarded)
-    assert alerts(world) == 1 and f"POST {path} with the key 'order-17' found no recipient" in text
+    text = str(world.discarded + world.parked)
+    assert alerts(world) == 1 and "'order-17'" in text and "ghost" in text
     assert not any(private in text for private in (SECRET, SIGNATURE, "4242-4242"))
     world.login("ghost")
     assert send(world, path) < 300 and not world.incidents
@@ -79,4 +79,4 @@ def test_a_payment_is_listed_once_and_outlasts_a_reload() -> None:
     world = TestWorld([shop()])
     assert send(world, "/on") == send(world, "/on") == 404
     world.use([shop()])
-    assert [(row.user, "'order-17'" in row.discarded) for row in world.discarded] == [("ghost", True)]
+    assert [(row.user, "'order-17'" in row.arguments) for row in world.parked] == [("ghost", True)]

@@ -108,9 +108,8 @@ def test_repeated_and_reordered_payments_count_once() -> None:
         assert answer.status == 201 and answer == answers.setdefault(number, answer)
     assert {player.user: world.fields(player)["coins"] for player in players} == bought
     assert [till["payments"] for till in world.all("till").values()] == [6]
-    world.advance(PLUGIN_KEY_RETENTION_S - 10)
+    world.advance(PLUGIN_KEY_RETENTION_S + 7200)
     assert pay(world, "ann", "p3").json() == answers[3].json()
-    world.advance(7200)  # then the answers are deleted, and the key is as new
     assert not any(list(group.store.images("cs.http")) for group in world._cluster.groups)
     world.check()
 
@@ -139,7 +138,7 @@ def test_a_request_without_a_key_runs_once_although_the_gateway_repeats_it() -> 
 
 
 def test_keys_with_the_same_hash_harm_only_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("partition.features.http.answers.FIRST_NAMED_LOCAL", SLOT_IDS)  # all keys collide
+    monkeypatch.setattr("partition.features.ledger.entries.FIRST_NAMED_LOCAL", SLOT_IDS)  # all keys collide
     world = TestWorld([shop()], partitions=1)
     world.login("ann")
     assert [pay(world, "ann", f"p{number}").status for number in range(SLOT_IDS + 2)] == [201] * (

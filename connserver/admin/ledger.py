@@ -1,0 +1,91 @@
+"""Operations on the ledger of payments, erasures and decisions about access."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.paging import read_page
+from connserver.admin.polling import attempts
+from connserver.admin.roles import MODERATOR, OPERATOR
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.ledger import AssignPayment, GetReplayStatus, LedgerRow, ListLedger
+from connserver.cluster.admin_api.players import ListUsers
+from connserver.config import ClusterConfig, Locations
+from connserver.errors import ClusterError, NotFound
+from connserver.protocol.ids import format_oid, named_id, parse_oid
+
+POLL_INTERVAL_S: Final = 0.1
+ASSIGN_TIMEOUT_S: Final = 15.0
+STALLED_REPLAY_S: Final = 120.0
+
+
+class LedgerEntries(AdminRecord):
+    """A page of entries."""
+
+    entries: list[LedgerRow]
+    next: str
+
+
+@operation("ledger.list", MODERATOR, Effect.READS)
+def list_entries(
+    admin: Admin, search: Text = "", user: Text = "", after: Text = "", limit: Limit = 100
+) -> LedgerEntries:
+    """Return a page of the entries that contain an order number, or are about a login name."""
+
+    def request(group: int, cursor: str, count: int) -> ListLedger:
+        return ListLedger(group=group, search=search.strip(), user=user, after=cursor, limit=count)
+
+    page = read_page(admin, request, after, limit)
+    return LedgerEntries([row for _, row in page.rows], page.next)
+
+
+@operation("ledger.assign", OPERATOR, Effect.DISRUPTS)
+def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
+    """Give a payment that was not applied to the player with a login name, and return its new entry."""
+    oid = parse_oid(entry)
+    user_group = admin.groups.of(named_id("user", user))
+    if not admin.call(ListUsers(group=user_group, user=user)).rows:
+        raise NotFound(f"no player has the login name {user}; find it with `cs-cluster user list --search`")
+    row = admin.call(AssignPayment(group=admin.groups.of(oid), oid=format_oid(oid), user=user))
+    payment = row.type, row.source, row.reference
+    for _ in attempts(admin.clock, ASSIGN_TIMEOUT_S, POLL_INTERVAL_S):
+        rows = admin.rows(ListLedger(group=user_group, user=user))
+        row = next((each for each in rows if (each.type, each.source, each.reference) == payment), row)
+        if row.state == "applied":
+            break
+        if row.state == "failed":
+            raise ClusterError(
+                f"the payment has failed for {user} too, and is parked as {row.id}: {row.problem}"
+            )
+    return row
+
+
+def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> int:
+    """Wait until a restored game admits players, and return the number of entries that are not applied."""
+    with Admin(config, Locations(config), lazy=True) as admin:
+        done = 0
+        deadline = admin.clock.monotonic() + STALLED_REPLAY_S
+        while admin.clock.monotonic() < deadline:
+            with suppress(ClusterError):  # a group is still starting
+                statuses = [admin.call(GetReplayStatus(group=group)) for group in admin.groups]
+                if not any(status.total for status in statuses):
+                    show("")
+                    return sum(status.unapplied for status in statuses)
+                if statuses[0].done > done:
+                    done = statuses[0].done
+                    deadline = admin.clock.monotonic() + STALLED_REPLAY_S
+                    show(f"applying the ledger: {done:,} of {statuses[0].total:,} entries")
+            admin.clock.sleep(POLL_INTERVAL_S)
+    raise ClusterError(
+        "the game data is restored, but players cannot log in until its ledger has been applied, which needs "
+        "all groups; see `cs-cluster status`"
+    )
+
+
+def describe_unapplied(count: int) -> str:
+    """Tell the operator what a restore has left to do."""
+    return f"{count:,} of the ledger's entries could not be applied; see `cs-cluster parked list`."

@@ -1,0 +1,96 @@
+"""`cs-cluster ledger …`: finds payments and decisions, and gives a payment to a player."""
+
+from __future__ import annotations
+
+from operator import attrgetter
+from typing import Final
+
+import click
+
+from connserver.admin.ledger import assign_payment, list_entries
+from connserver.admin.times import iso_time
+from connserver.cli.find import admin
+from connserver.cli.game_data.user_argument import choose_user, login_option
+from connserver.cli.output import ChangingText, Column, console, echo, json_option, print_json, record_table
+from connserver.cluster.admin_api.ledger import LedgerRow
+from connserver.limits import ADMIN_ROWS
+
+COLUMNS: Final[list[Column[LedgerRow]]] = [
+    ("id", lambda entry: entry.id),
+    ("time", lambda entry: iso_time(int(entry.at))),
+    ("type", lambda entry: f"{entry.type}:{entry.source}"),
+    ("for", lambda entry: entry.object_name or entry.object),
+    ("reference", lambda entry: entry.reference),
+    ("state", lambda entry: entry.state),
+]
+
+
+@click.group("ledger")
+def ledger_command() -> None:
+    """Find payments, bans and erasures, which outlast a restore.
+
+    \b
+    Examples:
+      cs-cluster ledger list --search order-71
+      cs-cluster ledger assign 5e1f9c03a2b47d18 --to alice
+    """
+
+
+@ledger_command.command("list")
+@click.option(
+    "--search", default="", metavar="TEXT", help="An order number, or any text of a recent webhook."
+)
+@click.option("--user", default="", metavar="NAME", help="List only this player's entries.")
+@login_option
+@json_option
+@click.pass_context
+def list_command(context: click.Context, search: str, user: str, is_login: bool, as_json: bool) -> None:
+    """List entries of the ledger, oldest first.
+
+    \b
+    Examples:
+      cs-cluster ledger list --search order-71
+      cs-cluster ledger list --user alice
+    """
+    progress = ChangingText()
+    with admin(context) as cluster:
+        user = user and choose_user(cluster, user, is_login=is_login)
+        page = list_entries(cluster, search, user, limit=ADMIN_ROWS)
+        entries = page.entries
+        while page.next:
+            progress.show(f"reading the ledger: {len(entries):,} entries found")
+            page = list_entries.function(cluster, search, user, page.next, ADMIN_ROWS)
+            entries += page.entries
+    progress.show("")
+    entries.sort(key=attrgetter("at"))
+    if as_json:
+        print_json({"entries": entries})
+    elif entries:
+        console().print(record_table(COLUMNS, entries))
+    else:
+        echo("The ledger has no such entry. It begins with release 0.8.0.")
+
+
+@ledger_command.command("assign")
+@click.argument("entry", metavar="ID")
+@click.option("--to", "user", required=True, metavar="NAME", help="The player who receives it.")
+@login_option
+@json_option
+@click.pass_context
+def assign_command(context: click.Context, entry: str, user: str, is_login: bool, as_json: bool) -> None:
+    """Give a payment that has failed, or was left out, to a player.
+
+    It is credited once, even if its provider sends it again. `cs-cluster parked list` shows the ID.
+
+    \b
+    Example:
+      cs-cluster ledger assign 5e1f9c03a2b47d18 --to alice
+    """
+    with admin(context) as cluster:
+        row = assign_payment(cluster, entry, choose_user(cluster, user, is_login=is_login, harms=True))
+    if as_json:
+        print_json(row)
+    elif row.state == "applied":
+        echo(f"{row.user} has received the {row.type} {row.reference}.")
+    else:
+        echo(f"The {row.type} is on its way to {row.user}; see `cs-cluster ledger list`.")

@@ -1,0 +1,91 @@
+"""Runs a webhook from the ledger, like one more attempt by its provider.
+
+The entry already has the key and the object, so the route's `key` and `on` functions do not run again. They
+are where a game rejects old signatures.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from connserver.errors import ClientError
+from connserver.protocol.records import replace
+from partition.declared.plugin_table import HttpRoute
+from partition.features.core import Core
+from partition.features.http.answers import HttpAnswers
+from partition.features.http.routes import handler_run, select, target_of
+from partition.features.http.steps import NO_GATEWAY, HttpSteps
+from partition.features.http.stored_requests import with_request
+from partition.features.http.webhooks import HTTP, IN_LEDGER_S, caller_of_entry, slot_of_webhook
+from partition.features.ledger.entries import Entry, Slot, Webhook
+from partition.kernel.handlers.effects import Outcome
+from partition.kernel.handlers.invocation import Invocation
+from partition.kernel.handlers.missing_objects import name_missing_object
+from partition.messages.pending_requests import PendingRequest
+
+RETRY: Final = "use `cs-cluster parked retry`"
+
+
+class WebhookReplays:
+    """Applies the entries that are webhooks."""
+
+    def __init__(self, core: Core, answers: HttpAnswers, steps: HttpSteps) -> None:
+        self._core = core
+        self._answers = answers
+        self._steps = steps
+
+    def replay(
+        self, oid: int, entry: Entry, webhook: Webhook, attempt: Callable[[Invocation], Outcome | None]
+    ) -> None:
+        """Run or resume a pending request, unless it is in progress. Raises ClientError if it cannot run."""
+        core = self._core
+        slot = entry.slot(oid)
+        route = self._route_of(entry, webhook)
+        lacks_object = route.run.signature.me is not None and not entry.target
+        if lacks_object or slot != slot_of_webhook(webhook.scope, entry.target, entry.reference):
+            self._readdress(oid, entry, webhook, route)
+            return
+        if self._answers.is_answered(slot):  # before the upgrade to the ledger
+            core.ledger.succeed(oid, entry)
+            return
+        request = PendingRequest(*slot, NO_GATEWAY, HTTP, None, IN_LEDGER_S)
+        if self._answers.join_pending(slot, NO_GATEWAY) or self._steps.resume(request):
+            return
+        target = entry.target if route.run.signature.me is not None else None
+        invocation = handler_run(route, target, entry.name, slot, caller_of_entry(slot))
+        invocation.method = replace(route.run, function=with_request(route.run.function, webhook))
+        if (outcome := attempt(invocation)) is not None:
+            name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
+            core.outcomes.apply(outcome, invocation.caller, request)
+
+    def _readdress(self, oid: int, entry: Entry, webhook: Webhook, route: HttpRoute) -> None:
+        """Ask `key` and `on` about a request that they have rejected, because new code may accept it."""
+        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
+        selection = select(self._core, choose)
+        name = selection.get("name", "")
+        target = target_of(self._core.plugins, route, name) if name else 0
+        slot = slot_of_webhook(webhook.scope, target, selection["key"])
+        successor = replace(entry, target=target, name=name, reference=selection["key"])
+        self._core.ledger.move(oid, entry, slot, successor)
+
+    def slot_for_user(self, oid: int, entry: Entry, webhook: Webhook, user: int) -> Slot:
+        """Return the slot that a request would have if it named this user. ValueError if it cannot."""
+        cls = self._route_of(entry, webhook).run.signature.me
+        if cls is None or not issubclass(self._core.plugins.kind_of_user().cls, cls):
+            raise ValueError(f"the handler of {entry.source} does not run on a player; {RETRY}")
+        if not entry.reference:
+            raise ValueError(f"the `key` function has failed on this request; correct it, and {RETRY}")
+        if user != entry.target and self._answers.find(entry.slot(oid)) is not None:
+            raise ValueError(f"a part of this payment has reached {entry.name}; {RETRY}")
+        return slot_of_webhook(webhook.scope, user, entry.reference)
+
+    def _route_of(self, entry: Entry, webhook: Webhook) -> HttpRoute:
+        """Find the route by its path, or else by the scope that it has kept when it was moved."""
+        routes = self._core.plugins.https
+        for route in (routes.get((webhook.method, entry.source)), *routes.values()):
+            if route and route.run.payment and not route.is_users and route.key_scope == webhook.scope:
+                return route
+        raise ClientError(
+            "unknown_method", f"no route with a `key` has the scope {webhook.scope}; add it, and retry"
+        )

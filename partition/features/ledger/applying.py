@@ -1,0 +1,170 @@
+"""Applies pending entries: those of a restore, and the failed ones that an operator retries or assigns."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.records import replace
+from partition.features.core import Core
+from partition.features.ledger.entries import Details, Entry, slot_of_fact
+from partition.features.ledger.recording import KICK
+from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.executor import NOT_RUN, RequestMustWait
+from partition.kernel.handlers import policies
+from partition.kernel.handlers.effects import Outcome
+from partition.kernel.handlers.invocation import Invocation, stored_call
+from partition.kernel.handlers.missing_objects import name_missing_object
+from partition.kernel.suspects import key_of
+from partition.messages.callers import SYSTEM_CALLER
+from partition.messages.operations import Refusal, Return
+from partition.messages.pending_requests import PendingRequest
+from partition.objects.schema.kinds import USER
+
+if TYPE_CHECKING:
+    from partition.features.http.webhook_replays import WebhookReplays
+    from partition.features.sessions.services import SessionServices
+
+MAX_TIMEOUTS: Final = 3
+NO_DETAILS: Final = "the ledger does not have what it takes to repeat it; credit or refund it by hand"
+
+
+class Applying:
+    """An entry that has to wait stays pending, and `start` is called again."""
+
+    def __init__(self, core: Core, sessions: SessionServices, webhooks: WebhookReplays) -> None:
+        self._core = core
+        self._ledger = core.ledger
+        self._sessions = sessions
+        self._webhooks = webhooks
+        self._timeouts: Counter[int] = Counter()
+        core.ledger.retried.connect(self.start)
+        core.calls.other_result.connect(self._on_result)
+
+    def start_pending(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Try the pending entries in order."""
+        for oid in list(self._ledger.pending):
+            self.start(oid, guard)
+            if not has_time_left():
+                return
+
+    def start(self, oid: int, guard: CrashGuard) -> None:
+        """Begin to apply an entry, if it is pending."""
+        entry = self._ledger.get(oid)
+        if entry is None or entry.state != "pending":
+            return
+        try:
+            if error := guarded(guard, key_of("ledger", format_oid(oid)), entry.source):
+                raise error
+            self._apply(oid, entry, entry.details())
+        except RequestMustWait:
+            pass
+        except ClientError as error:
+            self._ledger.fail(oid, entry, Refusal.of(error) or NOT_RUN)
+        self._core.router.deliver_local()  # while the crash guard still has its key
+        guard.enter(0)
+        self._core.turn.end_if_large()
+
+    def _apply(self, oid: int, entry: Entry, details: Details) -> None:
+        if entry.type == "erasure":
+            self._erase(oid, entry)
+        elif self._sessions.erasures.is_erasing(entry.target):
+            return  # the entry is about the next player with this name
+        elif details.webhook is not None:
+            self._webhooks.replay(oid, entry, details.webhook, lambda run: self._attempt(oid, run))
+        elif details.method:
+            self._call(oid, entry, details)
+        elif entry.type == "role":
+            self._sessions.roles.replace(entry.name, frozenset(details.arguments.get("roles", ())))
+            self._ledger.succeed(oid, entry)
+        elif entry.type == "access" and entry.reference == KICK:
+            self._sessions.terminator.kick(entry.target)
+            self._ledger.succeed(oid, entry)
+        else:
+            raise ClientError("not_found", NO_DETAILS)
+
+    def _erase(self, oid: int, entry: Entry) -> None:
+        self._ledger.put(oid, replace(entry, state="running"))
+        if name := self._core.dispatcher.user_name(entry.target):
+            self._sessions.erasures.begin(name, source="restore")
+        elif not self._sessions.erasures.is_erasing(entry.target):
+            # Roles and failed payments can exist without a user object.
+            self._sessions.roles.forget(entry.target)
+            self._core.blanking.blank_user(entry.target)
+            self._core.blanking.end_erasure(entry.target)
+
+    def _call(self, oid: int, entry: Entry, details: Details) -> None:
+        core = self._core
+        if entry.is_about_user and not entry.is_payment and not self._prepare_user(entry):
+            self._ledger.succeed(oid, entry)
+            return
+        invocation = stored_call(
+            core.plugins, policies.COMMAND, details.method, entry.target, SYSTEM_CALLER, details.arguments
+        )
+        if invocation.method.create:
+            invocation.named = entry.name
+        if not entry.target:  # see `checked_fact`
+            invocation = replace(invocation, me=None, positional=[None], partition=partition_of(oid))
+        if (outcome := self._attempt(oid, invocation)) is None:
+            return
+        name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
+        self._ledger.put(oid, replace(entry, state="running"))
+        core.outcomes.apply(outcome, SYSTEM_CALLER, PendingRequest.of_call(oid))
+
+    def _prepare_user(self, decision: Entry) -> bool:
+        """Make a decision's user exist, unless the game has deleted that user, and return whether so."""
+        core = self._core
+        if decision.type in ("access", "ban"):
+            self._sessions.terminator.kick(decision.target)  # or a revoked device could resume its session
+        if decision.target not in core.store and not decision.expires:
+            # Otherwise a player who joined and was banned after the backup could log in again.
+            core.outcomes.apply(core.dispatcher.open_user(decision.target, decision.name), SYSTEM_CALLER)
+        return decision.target in core.store or not decision.expires
+
+    def _attempt(self, oid: int, invocation: Invocation) -> Outcome | None:
+        """Run an entry's handler. Returns None if it had no effect, and another attempt may succeed."""
+        outcome = self._core.executor.execute_now(invocation)
+        if outcome.is_skipped:
+            return None
+        # A machine is busy while it starts, so one timeout says little about the handler.
+        is_timeout = outcome.failed and outcome.error is not None and outcome.error.error == "timeout"
+        if is_timeout and self._timeouts[oid] < MAX_TIMEOUTS:
+            self._timeouts[oid] += 1
+            return None
+        del self._timeouts[oid]
+        return outcome
+
+    def _on_result(self, result: Return) -> None:
+        entry = self._ledger.get(result.continuation)
+        if entry is None or entry.state != "running":
+            return
+        if result.error is None:
+            self._ledger.succeed(result.continuation, entry)
+        else:
+            self._ledger.fail(result.continuation, entry, result.error)
+
+    def assign(self, oid: int, name: str) -> Entry:
+        """Give a payment that has not been applied to a user, and return its entry. Raises ValueError."""
+        entry = self._ledger.get(oid)
+        if entry is None or not entry.is_payment:
+            raise ValueError(f"{format_oid(oid)} is no payment; see `cs-cluster ledger list`")
+        if entry.state not in ("failed", "dismissed"):
+            raise ValueError(f"this payment is {entry.state}, so it cannot be given to anybody again")
+        if not entry.packed:
+            raise ValueError(NO_DETAILS)
+        user = named_id(USER, name)
+        successor = replace(entry, target=user, name=name, state="pending", is_unproven=False)
+        if (webhook := entry.details().webhook) is not None:
+            slot = self._webhooks.slot_for_user(oid, entry, webhook, user)
+        elif entry.is_about_user:
+            slot = slot_of_fact(partition_of(user), user, entry.type, entry.reference)
+        else:
+            raise ValueError("this payment is not for a player; use `cs-cluster parked retry`")
+        if slot.key == entry.key:
+            self._ledger.put(oid, successor)
+        else:
+            self._ledger.move(oid, entry, slot, successor)
+        return successor

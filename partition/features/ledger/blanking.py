@@ -1,0 +1,119 @@
+"""Removes what the ledger says about erased players and deleted objects. Keys stay used."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+from urllib.parse import quote, quote_plus
+
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, local_of, partition_of
+from connserver.protocol.model import pack
+from connserver.protocol.records import replace
+from partition.features.ledger.entries import (
+    DETAILS_RETENTION_S,
+    EXPIRING,
+    KINDS,
+    OPEN,
+    PSEUDONYM_RETENTION_S,
+    Entry,
+    entries_in,
+    slot_of_fact,
+)
+from partition.features.ledger.ledger import Ledger
+from partition.kernel.outcomes import Outcomes
+from partition.messages.operations import Refusal
+from partition.objects.erased_user import ErasedUser
+
+PAGE_ENTRIES: Final = 256
+ERASED: Final = Refusal("not_found", "its player was erased; refund it")
+
+
+class Blanking:
+    """Follows the erasures and deletions of a group."""
+
+    def __init__(self, ledger: Ledger, outcomes: Outcomes) -> None:
+        self._ledger = ledger
+        self._outcomes = outcomes
+        self._store = outcomes.dispatcher.store
+        outcomes.deleted.connect(self._on_deleted)
+
+    def blank_mentions(self, user: ErasedUser, first: int) -> int | None:
+        """Blank payments that name a user but are for no player, such as those of a route without `me`.
+
+        Examines one page from the id `first` on, and returns the id of the next page, if there is one.
+        """
+        pages = [self._store.page(kind, first - 1, PAGE_ENTRIES) for kind in (OPEN, EXPIRING)]
+        for oid, entry in entries_in(image for page in pages for image in page):
+            # A pending payment follows this erasure in a replay, so it is that of a new player.
+            is_candidate = entry.is_payment and entry.state != "pending" and not entry.is_about_user
+            if is_candidate and _mentions(entry, user):
+                self._ledger.put(oid, _without_request(entry))
+        return min((page[-1].oid + 1 for page in pages if len(page) == PAGE_ENTRIES), default=None)
+
+    def blank_user(self, user: int) -> None:
+        """Blank the entries of a user whose object an erasure has deleted."""
+        _, erasure = self._erasure_of(user)
+        for oid, entry in self._entries_of(user):
+            if entry.type == "erasure" or (erasure is not None and _follows_in_replay(entry, erasure)):
+                continue
+            if entry.is_payment:
+                expires = self._outcomes.now + PSEUDONYM_RETENTION_S
+                self._ledger.put(oid, replace(_without_request(entry), name="", expires=expires))
+            else:
+                self._revoke(oid, entry)
+
+    def end_erasure(self, user: int) -> None:
+        """Let a replay continue, because the login name can be used again."""
+        oid, erasure = self._erasure_of(user)
+        if erasure is not None and erasure.state == "running":
+            self._ledger.succeed(oid, erasure)
+
+    def _erasure_of(self, user: int) -> tuple[int, Entry | None]:
+        return self._ledger.find(slot_of_fact(partition_of(user), user, "erasure", ""))
+
+    def _on_deleted(self, target: int) -> None:
+        if local_of(target) < FIRST_NAMED_LOCAL:
+            return
+        for oid, entry in self._entries_of(target):
+            if entry.is_payment or entry.type in ("erasure", "role") or entry.state == "pending":
+                continue
+            if entry.is_about_user:
+                # A restore brings back the players that a bad update has deleted, and must keep their bans.
+                self._ledger.put(oid, replace(entry, expires=self._outcomes.now + DETAILS_RETENTION_S))
+            else:
+                self._revoke(oid, entry)
+
+    def _revoke(self, oid: int, decision: Entry) -> None:
+        """Leave an empty entry, so that a restore does not take an older version for a later fact."""
+        at = self._ledger.next_time(decision)
+        expires = self._outcomes.now + DETAILS_RETENTION_S
+        self._ledger.put(oid, Entry(key=decision.key, at=at, type="access", state="erased", expires=expires))
+
+    def _entries_of(self, target: int) -> list[tuple[int, Entry]]:
+        oids = (oid for kind in KINDS for oid in self._store.ids_in(kind, partition_of(target)))
+        entries = entries_in(map(self._store.image, oids))
+        return [(oid, entry) for oid, entry in entries if entry.target == target]
+
+
+def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
+    """Whether an entry belongs to a player who took the login name after an erasure that is repeated."""
+    is_replay = erasure.state == "running" or entry.state == "pending"
+    return is_replay and entry.at > erasure.at
+
+
+def _without_request(payment: Entry) -> Entry:
+    return replace(payment, packed=b"", response=b"", error=payment.error and ERASED)
+
+
+def _mentions(payment: Entry, user: ErasedUser) -> bool:
+    """Only whole values count, or the erasure of a player called "id" would blank every request."""
+    details = payment.details()
+    if details.webhook is None:
+        return user.is_named_in(pack({"": [*details.arguments.values()]}))
+    in_json = {json.dumps(user.name), json.dumps(user.name, ensure_ascii=False)}
+    in_form = {user.name, quote(user.name), quote_plus(user.name)}
+    patterns = [rf"{re.escape(text)}(?!\s*:)" for text in in_json]
+    patterns += [rf"={re.escape(text)}(&|$)" for text in in_form]
+    text = f"{details.webhook.target}&{details.webhook.body.decode(errors='replace')}"
+    return re.search("|".join(patterns), text) is not None

@@ -1,0 +1,183 @@
+"""The stored form of the ledger. Its field names are one letter long, because keys are kept for good."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+from connserver.cluster.admin_api.ledger import EntryState, EntryType, LedgerRow
+from connserver.cluster.messages import Image
+from connserver.errors import WireError
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, format_oid, named_id, object_id
+from connserver.protocol.records import Record, field, pack_record, record_reader
+from partition.messages.operations import Refusal
+from partition.objects.schema.kinds import USER
+from partition.objects.store import Store
+
+OPEN: Final = "cs.ledger.open"
+EXPIRING: Final = "cs.ledger.expiring"
+SETTLED: Final = "cs.ledger"
+KINDS: Final = (OPEN, EXPIRING, SETTLED)
+"""An entry changes its kind, so that neither a starting worker nor an expiry reads the settled ones."""
+
+OPEN_STATES: Final = ("pending", "running", "failed")
+SLOT_IDS: Final = 8
+EXAMINED_ENTRIES: Final = 2_000
+
+DETAILS_RETENTION_S: Final = 35 * 86_400
+"""For how long a payment can be applied again. That covers the time in which providers resend webhooks."""
+PSEUDONYM_RETENTION_S: Final = 365 * 86_400
+"""For how long the ID of an erased player is kept, which is a hash of the login name."""
+
+
+class Slot(NamedTuple):
+    """Where a record with a hashed name is stored: at one of SLOT_IDS ids. `key` is the rest of the hash."""
+
+    first: int
+    key: int
+
+
+def slot_of(partition: int, name: str) -> Slot:
+    """Return the slot of a name. Named objects share its range of ids."""
+    digest = int.from_bytes(blake2b(name.encode(), digest_size=16, person=b"connserver").digest(), "big")
+    local = digest >> 64 & (FIRST_NAMED_LOCAL - SLOT_IDS) | FIRST_NAMED_LOCAL
+    return Slot(object_id(partition, local), digest & (1 << 63) - 1)
+
+
+def slot_of_fact(partition: int, target: int, type: str, reference: str) -> Slot:
+    """Return the slot of any entry but a webhook."""
+    return slot_of(partition, f"ledger {type} {target} {reference}")
+
+
+def entry_ids(slot: Slot) -> range:
+    """The ids that an entry can have. They adjoin those of the slot, which a webhook's progress uses."""
+    first = slot.first ^ SLOT_IDS
+    return range(first, first + SLOT_IDS)
+
+
+class Webhook(Record, omit_defaults=True):
+    """A request without its secrets. `verified` names the headers that had a valid signature."""
+
+    scope: str
+    method: str
+    target: str
+    headers: dict[str, str]
+    body: bytes
+    verified: tuple[str, ...] = ()
+    secrets: tuple[str, ...] = ()
+
+
+class Details(Record, omit_defaults=True):
+    """How to apply an entry: by a `webhook`, or by an internal `method` with its `arguments`."""
+
+    method: str = ""
+    arguments: dict[str, Any] = field(default_factory=dict)
+    webhook: Webhook | None = None
+
+    def pack(self) -> bytes:
+        """Return the value for `Entry.packed`."""
+        return zlib.compress(pack_record(self))
+
+
+class Entry(Record, kw_only=True, omit_defaults=True):
+    """One fact.
+
+    * `key`: that of its slot, which identifies it in all backups.
+    * `at`: the Unix time at which it first took effect, by which a replay is ordered.
+    * `source`: a webhook's path, a handler's name, "operator", "staff" or "game".
+    * `target`, `name`: the named object that it concerns, if any.
+    * `reference`: a payment's order number, or what a decision is about.
+    * `expires`: the Unix time at which a decision is deleted or a payment loses its details, or 0.
+    * `response`: the packed answer for a webhook's duplicates, unless that is empty.
+    * `successor`: the key of the entry that has taken over from a `moved` one.
+    * `is_unproven`: a webhook without a signature has yet to succeed, so anybody may have sent it.
+    """
+
+    key: int = field(name="k")
+    at: float = field(name="a")
+    type: EntryType = field(name="t", default="payment")
+    state: EntryState = field(name="s", default="applied")
+    source: str = field(name="b", default="")
+    target: int = field(name="o", default=0)
+    name: str = field(name="n", default="")
+    reference: str = field(name="r", default="")
+    packed: bytes = field(name="d", default=b"")
+    expires: float = field(name="x", default=0.0)
+    response: bytes = field(name="h", default=b"")
+    error: Refusal | None = field(name="e", default=None)
+    successor: int = field(name="m", default=0)
+    is_unproven: bool = field(name="u", default=False)
+
+    @property
+    def is_payment(self) -> bool:
+        """Whether it must count exactly once. Any other entry is a *decision*, which a later one replaces."""
+        return self.type in ("payment", "refund")
+
+    @property
+    def is_about_user(self) -> bool:
+        """Whether `name` is a login name."""
+        return self.target == named_id(USER, self.name)
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether it concerns an erased player, of whom it has only the ID."""
+        return bool(self.target) and not self.name
+
+    def details(self) -> Details:
+        """Return how to apply the entry. That is empty after an expiry or an erasure."""
+        with suppress(zlib.error, WireError):
+            return _read_details(zlib.decompress(self.packed))
+        return Details()
+
+    def slot(self, oid: int) -> Slot:
+        """Return its slot, given its id."""
+        return Slot((oid - oid % SLOT_IDS) ^ SLOT_IDS, self.key)
+
+    def image(self, oid: int) -> Image:
+        """Return its stored form."""
+        kind = EXPIRING if self.expires else SETTLED
+        if self.state in OPEN_STATES:
+            kind = OPEN
+        return Image(oid, kind, 1, pack_record(self))
+
+    def describe(self, oid: int) -> LedgerRow:
+        """Return what operators see."""
+        return LedgerRow(
+            id=format_oid(oid),
+            at=self.at,
+            type=self.type,
+            state=self.state,
+            source=self.source,
+            user=self.name if self.is_about_user else "",
+            object=format_oid(self.target) if self.target else "",
+            object_name=self.name,
+            reference=self.reference,
+            problem=self.error.reason if self.error else "",
+        )
+
+
+_read_details: Final = record_reader(Details)
+read_entry: Final = record_reader(Entry)
+
+
+def may_have_webhooks(store: Store) -> bool:
+    """Whether a group may have the key of a webhook. A large ledger is assumed to have one."""
+    images = [image for kind in KINDS for image in store.samples(kind, EXAMINED_ENTRIES)]
+    if len(images) >= EXAMINED_ENTRIES:
+        return True
+    return any(entry.source.startswith("/") for _, entry in entries_in(images))
+
+
+def entries_in(images: Iterable[Image | None]) -> Iterator[tuple[int, Entry]]:
+    """Yield the undamaged entries among images of any kinds, with their ids."""
+    for image in images:
+        if image is None or image.kind not in KINDS or image.data is None:
+            continue
+        try:
+            entry = read_entry(image.data)
+        except WireError:
+            continue
+        yield image.oid, entry

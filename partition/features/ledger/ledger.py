@@ -1,0 +1,229 @@
+"""Finds, stores and expires a group's entries. The failed ones are listed as parked work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf, nextafter
+from typing import ClassVar, Final
+
+from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.protocol.ids import partition_of
+from connserver.protocol.records import pack_record, replace
+from connserver.telemetry.lines import scrub
+from partition.features.ledger.entries import (
+    DETAILS_RETENTION_S,
+    EXPIRING,
+    OPEN,
+    Entry,
+    Slot,
+    entries_in,
+    entry_ids,
+    read_entry,
+)
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.executor import MAX_REASON_CHARS, NOT_RUN, Executor
+from partition.kernel.signals import Signal
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.waiting.shown_arguments import format_arguments
+from partition.kernel.waiting.work import Failure, Work
+from partition.messages.ledger_operations import PlaceEntry
+from partition.messages.operations import Refusal
+
+SCAN_PAGE: Final = 512
+SCAN_PAUSE_S: Final = 1.0
+SCAN_INTERVAL_S: Final = 86_400.0
+FIRST_SCAN_S: Final = 3_600.0
+LASTING_RESPONSE_BYTES: Final = 256
+"""A response up to this size is kept with its key, because some providers expect a certain text."""
+
+
+class Ledger:
+    """The entries of a group. `pending` has the ids of those that wait to be applied, in order."""
+
+    def __init__(self, objects: SystemObjects, executor: Executor, router: CallRouter) -> None:
+        self.pending: dict[int, None] = {}
+        self.is_replaying = False
+        """Whether a restore's entries are still being applied, here or in another group."""
+        self.retried: Signal[[int, CrashGuard]] = Signal()
+        """An operator wants this pending entry applied now."""
+        self.ended: Signal[[int]] = Signal()
+        """This entry is neither pending nor running."""
+        self._objects = objects
+        self._dispatcher = executor.dispatcher
+        self._store = executor.dispatcher.store
+        self._retries = executor.retries
+        self._router = router
+        self._last_time = 0.0
+        self._scanned = 0
+        self._due = inf
+        router.handle(PlaceEntry, self._on_placed)
+
+    def load(self) -> None:
+        """Index the open entries."""
+        for oid, entry in sorted(entries_in(self._store.images(OPEN)), key=lambda pair: pair[1].at):
+            self._index(oid, entry)
+        if self._store.count(EXPIRING):
+            self._due = self._objects.turn.now + FIRST_SCAN_S
+
+    @property
+    def is_enabled(self) -> bool:
+        """False during an upgrade, because the previous release would neither read nor blank entries."""
+        return self._dispatcher.level >= FeatureLevel.RESTORES
+
+    def next_time(self, former: Entry | None = None) -> float:
+        """Return the time for a new entry. It ascends even within a turn, or if the clock is set back."""
+        self._last_time = max(self._objects.turn.now, nextafter(self._last_time, inf))
+        return max(self._last_time, nextafter(former.at, inf)) if former else self._last_time
+
+    def get(self, oid: int) -> Entry | None:
+        """Return the entry with this id."""
+        return next((entry for _, entry in entries_in([self._store.image(oid)])), None)
+
+    def find(self, slot: Slot) -> tuple[int, Entry | None]:
+        """Return the entry of a slot and its id, or else None and a free id."""
+        for oid, entry in entries_in(map(self._store.image, entry_ids(slot))):
+            if entry.key == slot.key:
+                return oid, entry
+        free = next((oid for oid in entry_ids(slot) if oid not in self._store), 0)
+        # Filling a slot takes eight deliberate hash collisions, which must not overwrite anything.
+        return free or self._objects.allocate(partition_of(slot.first)), None
+
+    def put(self, oid: int, entry: Entry) -> None:
+        """Create or replace an entry."""
+        self._objects.place(entry.image(oid))
+        self._index(oid, entry)
+        if entry.expires:
+            self._due = min(self._due, self._objects.turn.now + SCAN_INTERVAL_S)
+
+    def delete(self, oid: int) -> None:
+        """Delete an entry, if it exists."""
+        if (image := self._store.image(oid)) is not None:
+            self._objects.delete(oid, image.kind)
+            self._index(oid, None)
+
+    def succeed(self, oid: int, entry: Entry) -> None:
+        """Store that an entry has taken effect."""
+        entry = replace(entry, state="applied", error=None, is_unproven=False)
+        if entry.is_payment:
+            entry = replace(entry, expires=self._objects.turn.now + DETAILS_RETENTION_S)
+        self.put(oid, entry)
+
+    def fail(self, oid: int, entry: Entry, error: Refusal) -> None:
+        """List an entry for the operator."""
+        self.put(oid, failed(entry, error))
+
+    def move(self, oid: int, entry: Entry, slot: Slot, successor: Entry) -> None:
+        """Have a payment applied under another key, unless that has happened. Its own key stays used."""
+        self.put(oid, replace(entry, state="moved", error=None, successor=slot.key))
+        self.place(slot, replace(successor, state="pending", error=None))
+
+    def place(self, slot: Slot, entry: Entry) -> None:
+        """Add a payment in any group."""
+        self._router.send(slot.first, PlaceEntry(slot.first, pack_record(replace(entry, key=slot.key))))
+
+    def _on_placed(self, placed: PlaceEntry) -> None:
+        entry: Entry = read_entry(placed.entry)
+        oid, former = self.find(Slot(placed.first, entry.key))
+        # An operator's request replaces an attempt without effect. A provider's retry changes nothing.
+        has_no_effect = former is not None and former.state in ("failed", "dismissed", "moved")
+        if former is None or (has_no_effect and entry.state == "pending"):
+            self.put(oid, entry)
+
+    def _index(self, oid: int, entry: Entry | None) -> None:
+        self._retries.forget(oid)
+        self.pending.pop(oid, None)
+        if entry is not None and entry.state == "pending":
+            self.pending[oid] = None
+        elif entry is None or entry.state != "running":
+            self.ended.emit(oid)
+        if entry is not None and entry.state == "failed":
+            # Without a user and a target, neither an erasure nor a deletion takes it off the list.
+            failure = Failure(
+                method=entry.source, target=0, user=0, name="", error=NOT_RUN, count=1, is_parked=True
+            )
+            self._retries.add(_FailedEntry(oid, self), failure)
+
+    def describe_parked(self, oid: int, entry: Entry, row: ParkedCall) -> ParkedCall:
+        """Complete a failed entry's row in the list of parked work."""
+        shown = entry.describe(oid)
+        details = entry.details()
+        arguments = format_arguments(self._dispatcher.plugins, details.method, details.arguments)
+        return replace(
+            row,
+            kind=entry.type,
+            method=details.method or entry.source,
+            object=shown.object,
+            object_name=shown.object_name,
+            user=shown.user,
+            reason=shown.problem,
+            incident=(entry.error and entry.error.incident) or "",
+            arguments=f"key={entry.reference!r}, {arguments}".removesuffix(", "),
+        )
+
+    # --- timed work ---
+
+    def next_due(self) -> float:
+        """Return when to examine the next page of expiring entries."""
+        return self._due
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Expire a page of entries."""
+        now = self._objects.turn.now
+        if now < self._due:
+            return
+        images = self._store.page(EXPIRING, self._scanned, SCAN_PAGE)
+        for oid, entry in entries_in(images):
+            if entry.expires > now:
+                continue
+            if entry.is_payment:
+                self.put(oid, _without_details(entry))
+            else:
+                self.delete(oid)
+        if len(images) == SCAN_PAGE:
+            self._scanned = images[-1].oid
+            self._due = now + SCAN_PAUSE_S
+        else:
+            self._scanned = 0
+            self._due = now + SCAN_INTERVAL_S if self._store.count(EXPIRING) else inf
+
+
+def failed(entry: Entry, error: Refusal) -> Entry:
+    """Return an entry as failed, for a reason that may quote a request."""
+    error = replace(error, reason=scrub(error.reason)[:MAX_REASON_CHARS], retry_after_ms=None)
+    return replace(entry, state="failed", error=error)
+
+
+def _without_details(payment: Entry) -> Entry:
+    if payment.is_anonymous:
+        payment = replace(payment, target=0)
+    if len(payment.response) > LASTING_RESPONSE_BYTES:
+        payment = replace(payment, response=b"")
+    return replace(payment, packed=b"", error=None, expires=0.0)
+
+
+class _FailedEntry(Work):
+    """`key` is the entry's id."""
+
+    KIND: ClassVar[str] = "payment"
+    ledger: Ledger
+
+    def _read(self) -> Entry:
+        entry = self.ledger.get(self.key)
+        assert entry is not None
+        return entry
+
+    def needs_operator(self, failure: Failure) -> bool:
+        """A provider or an operator may have refunded a payment, so no deployment retries it."""
+        return True
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        self.ledger.put(self.key, replace(self._read(), state="pending"))
+        self.ledger.retried.emit(self.key, guard)
+
+    def abandon(self, error: Refusal) -> None:
+        self.ledger.put(self.key, replace(self._read(), state="dismissed"))
+
+    def describe(self, row: ParkedCall) -> ParkedCall:
+        return self.ledger.describe_parked(self.key, self._read(), row)

@@ -1,0 +1,105 @@
+"""Adds entries for `ctx.record`, for the server's own decisions, and for methods with `payment=True`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from connserver.cluster.admin_api.ledger import EntryType
+from connserver.limits import GUEST_ROLE
+from connserver.protocol.ids import named_id, partition_of
+from connserver.protocol.records import replace
+from partition.features.ledger.entries import PSEUDONYM_RETENTION_S, Details, Entry, slot_of_fact
+from partition.features.ledger.ledger import Ledger
+from partition.kernel.handlers.causes import is_payment
+from partition.kernel.handlers.effects import RecordFact
+from partition.kernel.outcomes import Outcomes
+from partition.messages.callers import Caller
+from partition.messages.pending_requests import PendingRequest
+from partition.objects.schema.kinds import USER
+
+OPERATOR: Final = "operator"
+KICK: Final = "kick"
+"""The reference of the entry that ends a user's sessions."""
+
+
+class Recording:
+    """Records facts in the turn that applies them."""
+
+    def __init__(self, ledger: Ledger, outcomes: Outcomes) -> None:
+        self._ledger = ledger
+        self._outcomes = outcomes
+        outcomes.handle(RecordFact, self._on_fact)
+
+    def roles(self, name: str, roles: frozenset[str]) -> None:
+        """Record all the roles that operators have granted to a user."""
+        self._by_operator("role", name, "", Details(arguments={"roles": sorted(roles)}).pack())
+
+    def kick(self, name: str) -> None:
+        """Record that an operator has ended a user's sessions, which a backup still has."""
+        self._by_operator("access", name, KICK, b"")
+
+    def erasure(self, user: int, source: str) -> None:
+        """Record that an erasure has begun. The entry has no name."""
+        expires = self._outcomes.now + PSEUDONYM_RETENTION_S
+        entry = Entry(key=0, at=0, type="erasure", source=source, target=user, expires=expires)
+        self._add(partition_of(user), entry)
+
+    def _by_operator(self, type: EntryType, name: str, reference: str, packed: bytes) -> None:
+        user = named_id(USER, name)
+        entry = Entry(key=0, at=0, type=type, source=OPERATOR, target=user, name=name)
+        self._add(partition_of(user), replace(entry, reference=reference, packed=packed))
+
+    def _on_fact(self, fact: RecordFact, caller: Caller, request: PendingRequest | None) -> None:
+        entry = Entry(
+            key=0,
+            at=0,
+            type=fact.type,
+            source=_source_of(fact, caller),
+            target=fact.target,
+            name=fact.name,
+            reference=fact.key,
+            packed=Details(fact.method, fact.arguments).pack() if fact.method else b"",
+        )
+        is_webhook = caller.http and not caller.user and is_payment(caller.action)
+        if entry.is_payment and is_webhook:
+            return  # the webhook's own entry repeats this handler
+        if not fact.method:  # its player may be a borrowed one, in another group
+            self._place(fact.partition, entry)
+            return
+        if not fact.target:
+            entry = replace(entry, expires=self._outcomes.now + PSEUDONYM_RETENTION_S)
+        self._add(fact.partition, entry)
+
+    def _place(self, partition: int, entry: Entry) -> None:
+        if self._ledger.is_enabled:
+            slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
+            self._ledger.place(slot, replace(entry, at=self._ledger.next_time()))
+
+    def _add(self, partition: int, entry: Entry) -> None:
+        ledger = self._ledger
+        if not ledger.is_enabled:
+            return
+        slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
+        oid, former = ledger.find(slot)
+        if former is not None and entry.is_payment:
+            # A payment that was waiting or listed has arrived by another way, such as a store's report.
+            if former.state not in ("applied", "moved"):
+                ledger.succeed(oid, former)
+            return
+        is_replayed = former is not None and former.state in ("pending", "running")
+        if is_replayed and entry.source != OPERATOR:
+            return  # restored calls and timers act on the past, and must not displace a later decision
+        ledger.succeed(oid, replace(entry, key=slot.key, at=ledger.next_time(former)))
+
+
+def _source_of(fact: RecordFact, caller: Caller) -> str:
+    """Say who has decided, so that a restore can leave out the bans of a bad update and keep the others."""
+    if fact.type in ("payment", "refund"):
+        return fact.handler
+    if caller.is_operator:
+        return OPERATOR
+    if not fact.target:
+        return "erasure"
+    if caller.user != fact.target and caller.roles - {GUEST_ROLE}:
+        return "staff"
+    return "game"

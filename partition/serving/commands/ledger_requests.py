@@ -1,0 +1,75 @@
+"""Answers operators' requests about the ledger."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from connserver.cluster.admin_api import ledger
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid, named_id, parse_oid, partition_of
+from partition.features.ledger.entries import KINDS, OPEN, SETTLED, Entry, entries_in
+from partition.group import Group
+from partition.objects.schema.kinds import USER
+
+EXAMINED_ENTRIES: Final = 256
+EXAMINED_SETTLED: Final = 2_048
+"""A page of a search takes a few milliseconds. Settled entries have no request to decompress."""
+
+
+def _list_entries(request: ledger.ListLedger, group: Group, now: float) -> ledger.LedgerPage:
+    """A cursor is an index into KINDS, followed by the last id that was examined."""
+    index = min(int(request.after[:1] or 0), len(KINDS) - 1)
+    after = parse_oid(request.after[1:]) if request.after[1:] else -1
+    count = EXAMINED_SETTLED if KINDS[index] == SETTLED else EXAMINED_ENTRIES
+    images = _candidates(request, group, KINDS[index], after, count)
+    rows = []
+    for oid, entry in entries_in(images):
+        if _matches(request, entry):
+            rows.append(entry.describe(oid))
+        if len(rows) == request.limit:
+            return ledger.LedgerPage(rows, next=f"{index}{format_oid(oid)}")
+    if len(images) == count:
+        return ledger.LedgerPage(rows, next=f"{index}{format_oid(images[-1].oid)}")
+    return ledger.LedgerPage(rows, next=str(index + 1) if index + 1 < len(KINDS) else "")
+
+
+def _candidates(request: ledger.ListLedger, group: Group, kind: str, after: int, count: int) -> list[Image]:
+    if not request.user:
+        return group.store.page(kind, after, count)
+    oids = group.store.ids_in(kind, partition_of(named_id(USER, request.user)))
+    later = [oid for oid in oids if oid > after]
+    return list(filter(None, map(group.store.image, later[:count])))
+
+
+def _matches(request: ledger.ListLedger, entry: Entry) -> bool:
+    if entry.state == "erased":
+        return False
+    if request.user and entry.target != named_id(USER, request.user):
+        return False
+    text = request.search.lower()
+    if text in entry.reference.lower():
+        return True
+    # The number on a buyer's invoice is often not the key, but another field of the request.
+    if not entry.is_payment or not entry.packed or (webhook := entry.details().webhook) is None:
+        return False
+    return text in f"{webhook.target} {webhook.body.decode(errors='replace')}".lower()
+
+
+def _assign(request: ledger.AssignPayment, group: Group, now: float) -> ledger.LedgerRow:
+    oid = parse_oid(request.oid)
+    with group.event(now):
+        return group.applying.assign(oid, request.user).describe(oid)
+
+
+def _get_status(request: ledger.GetReplayStatus, group: Group, now: float) -> ledger.ReplayStatus:
+    unapplied = group.store.count(OPEN)
+    if (progress := group.replayer.progress) is None:
+        return ledger.ReplayStatus(total=0, done=0, unapplied=unapplied)
+    return ledger.ReplayStatus(total=progress.total, done=progress.done, unapplied=unapplied)
+
+
+HANDLERS: Final = (
+    ledger.ListLedger.handled_by(_list_entries),
+    ledger.AssignPayment.handled_by(_assign),
+    ledger.GetReplayStatus.handled_by(_get_status),
+)
