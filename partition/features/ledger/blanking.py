@@ -45,9 +45,9 @@ class Blanking:
         """
         pages = [self._store.page(kind, first - 1, PAGE_ENTRIES) for kind in (OPEN, EXPIRING)]
         for oid, entry in entries_in(image for page in pages for image in page):
-            # A pending payment follows this erasure in a replay, so it is that of a new player.
-            is_candidate = entry.is_payment and entry.state != "pending" and not entry.is_about_user
-            if is_candidate and _mentions(entry, user):
+            if self._ledger.is_replaying and entry.state != "applied":
+                continue  # it comes from the later data, where this erasure has already run
+            if entry.is_payment and not entry.is_about_user and _mentions(entry, user):
                 self._ledger.put(oid, _without_request(entry))
         return min((page[-1].oid + 1 for page in pages if len(page) == PAGE_ENTRIES), default=None)
 

@@ -63,6 +63,8 @@ class Recording:
         is_webhook = caller.http and not caller.user and is_payment(caller.action)
         if entry.is_payment and is_webhook:
             return  # the webhook's own entry repeats this handler
+        if is_webhook and self._ledger.is_replaying:
+            return  # a second entry for its ban would follow the one that has lifted that ban
         if not fact.method:  # its player may be a borrowed one, in another group
             self._place(fact.partition, entry)
             return

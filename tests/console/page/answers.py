@@ -237,6 +237,19 @@ METHODS = rows(
 )
 WHAT = "match.take of plugin gems 1.0 failed; ValueError: list.remove(x): x not in list"
 
+PAYMENT = {
+    "id": f"{9:016x}",
+    "at": 1_800_000_000.0,
+    "type": "payment",
+    "state": "failed",
+    "source": "/pay",
+    "user": "ann",
+    "object": f"{7:016x}",
+    "object_name": "ann",
+    "reference": "<b>order-71</b>",
+    "problem": "there is no user 'ann'",
+}
+
 ANSWERS: dict[str, Callable[[Json], Json]] = {
     "backup.list": lambda _: RESTORE_POINTS,
     "resources": lambda _: CAPACITY,
@@ -319,6 +332,8 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
         "signed_out": True,
         "password": "x7Kq",
     },
+    "ledger.list": lambda _: {"entries": [PAYMENT], "next": ""},
+    "ledger.assign": lambda _: {**PAYMENT, "user": "ben", "state": "applied"},
     "session.kick": lambda _: {"sessions": 1},
     "object.put": lambda _: {"oid": f"{7:016x}"},
     "object.delete": lambda _: {},

@@ -18,7 +18,7 @@ POLICY = (
 TYPES = {".html": "text/html", ".js": "text/javascript", ".mjs": "text/javascript", ".css": "text/css"}
 PASS = "anna's"
 HARMFUL = (
-    "user.reset-password",
+    *("user.reset-password", "ledger.assign"),
     *("session.kick", "object.put", "object.delete", "object.call", "room.close", "undo.run", "failover"),
     *("plugin.reload", "plugin.rollback", "plugin.detach", "plugin.attach", "drill", "user.mute", "user.ban"),
     *("call.abandon", "call.abandon_waiting"),

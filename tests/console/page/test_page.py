@@ -94,6 +94,13 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
         {"user": "ann", "account_name": "", "keep_identities": False},
         "x7Kq",
     ),
+    (
+        "ledger",
+        ["Give to…", ("Login name", "ben"), "Give"],
+        "ledger.assign",
+        {"entry": f"{9:016x}", "user": "ben"},
+        "ben has received it",
+    ),
     ("players/ann", ["Kick…", "Kick ann"], "session.kick", {"user": "ann"}, "ann was logged out"),
     (
         "players/ann",

@@ -96,6 +96,17 @@ def test_a_crash_at_any_step_delivers_once(game: dict[str, Any], receipt: str, g
     world.check()
 
 
+def test_a_restore_delivers_it_again(game: dict[str, Any]) -> None:
+    world = TestWorld([game["plugin"]])
+    ann = world.login("ann")
+    backup = world.backup()
+    redeem(ann)
+    world.restore(backup)
+    assert redeem(world.login("bob")) == "receipt_taken"
+    assert world.fields(ann)["coins"] == 100
+    assert game["payers"] == ["ann", "ann"] and not world.parked
+
+
 def test_concurrent_requests_deliver_once(game: dict[str, Any]) -> None:
     world = TestWorld([game["plugin"]])
     ann = world.login("ann")

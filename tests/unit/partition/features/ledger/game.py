@@ -1,0 +1,142 @@
+"""A shop whose webhooks are signed with a timestamp, and its operator."""
+
+import hmac
+import json
+import zlib
+from typing import Any
+
+from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, parts, secret
+from connserver.protocol.ids import format_oid, named_id, parse_oid
+from connserver.testing import TestWorld
+from partition.features.ledger.entries import Entry, entries_in
+from partition.serving.commands.operator_requests import operate
+
+SECRET = "a long webhook secret"
+DAY_S = 86_400
+
+
+class Shop:
+    """`products`, `player_field` and `is_till_open` stand for versions of the code."""
+
+    def __init__(self, partitions: int = 3, **options: Any) -> None:
+        self.products = {"gold"}
+        self.player_field = "player"
+        self.is_till_open = True
+        self.job_ids: list[str] = []
+        self.world = TestWorld([self.plugin()], partitions=partitions, secrets={"PAY": SECRET}, **options)
+        self.cluster = self.world._cluster
+        self.ann = self.world.login("annabel")
+        self.world.login("bob")
+
+    def plugin(self) -> Plugin:
+        plugin = Plugin("game", "1.0")
+        moderation = parts.Moderation(plugin, "mod")
+
+        @plugin.kind("player", user=True)
+        class Player(Object):
+            orders: list[str] = []  # noqa: RUF012
+
+        @plugin.kind("till")
+        class Till(Object):
+            orders: list[str] = []  # noqa: RUF012
+
+        def signed(request: HttpRequest) -> dict[str, Any]:
+            request.verify_hmac(secret("PAY"), "X-Signature")
+            if self.cluster.now - request.json()["at"] > 300 and not request.is_replay:
+                raise Refused("stale")
+            return request.json()
+
+        def key(request: HttpRequest) -> str:
+            return signed(request)["id"]
+
+        def player(request: HttpRequest) -> str:
+            return request.json()[self.player_field]
+
+        @plugin.http("POST", "/pay", on=player, key=key)
+        def pay(ctx: Context, me: Player, request: HttpRequest) -> Any:
+            body = signed(request)
+            if body["product"] not in self.products:
+                if body["product"] == "teapot":
+                    return HttpResponse(status=418)
+                raise ZeroDivisionError if body["product"] == "bug" else Refused("unknown_product")
+            me.orders.append(body["id"])
+            if body.get("mail"):
+                ctx.background(mail)
+            return (
+                ctx.call(ctx.objects.named(Till, "till"), count, order=body["id"])
+                if body.get("till")
+                else "OK"
+            )
+
+        @plugin.http("POST", "/forward", key=key)
+        def forward(ctx: Context, request: HttpRequest) -> Reply:
+            return ctx.call(ctx.objects.user(player(request)), credit, order=request.json()["id"])
+
+        @plugin.http("POST", "/token", on=player, key=lambda request: request.json()["id"])
+        def with_token(ctx: Context, me: Player, request: HttpRequest) -> None:
+            tokens = {request.query["token"], request.headers["authorization"], request.json()["token"]}
+            if tokens != {secret("PAY")}:
+                raise Refused("forged")
+            me.orders.append(request.json()["id"])
+
+        @plugin.background(durable=True)
+        def mail(job_id: str) -> None:
+            self.job_ids.append(job_id)
+
+        @plugin.internal(create=True)
+        def count(ctx: Context, me: Till, order: str) -> None:
+            if not self.is_till_open:
+                raise Refused("closed")
+            me.orders.append(order)
+
+        @plugin.internal
+        def credit(ctx: Context, me: Player, order: str) -> None:
+            me.orders.append(order)
+            ctx.record("payment", order, credit, order=order)
+
+        @plugin.method("game.redeem", payment=True)
+        def redeem(ctx: Context, me: Player, order: str, is_recorded: bool) -> None:
+            if is_recorded:
+                credit(ctx, me, order)
+            else:
+                me.orders.append(order)
+
+        @plugin.method("game.cheat")
+        def cheat(ctx: Context, me: Player) -> None:
+            moderation.ban(ctx, me)
+
+        return plugin
+
+    def pay(self, order: str, player: str | None = "annabel", path: str = "/pay", **fields: Any) -> int:
+        self.world.advance(0.001)
+        body = json.dumps(
+            {"id": order, "player": player, "product": "gold", "at": self.cluster.now, **fields}
+        )
+        signature = hmac.new(SECRET.encode(), body.encode(), "sha256").hexdigest()
+        return self.world.http("POST", path, body=body, headers={"X-Signature": signature}).status
+
+    def orders(self, player: str = "annabel") -> list[str]:
+        oid = named_id("user", player)
+        return self.world.fields(oid)["orders"] if oid in self.cluster.store(oid) else []
+
+    def entries(self) -> list[Entry]:
+        return [entry for group in self.cluster.groups for _, entry in entries_in(group.store)]
+
+    def stored(self) -> str:
+        """All that the ledger holds, decompressed."""
+        return str([(entry, entry.packed and zlib.decompress(entry.packed)) for entry in self.entries()])
+
+    def command(self, request: Any, near: int, **arguments: Any) -> Any:
+        group = self.cluster.groups[self.cluster.group_of(near)]
+        result = operate(group, request.command.name, arguments, self.cluster.now)
+        self.cluster.settle()
+        self.world.advance(1)
+        return result
+
+    def on_user(self, request: Any, user: str, **arguments: Any) -> Any:
+        oid = named_id("user", user)
+        return self.command(request, oid, user=user, oid=format_oid(oid), **arguments)
+
+    def on_parked(self, request: Any, index: int = 0, **arguments: Any) -> Any:
+        oid = self.world.parked[index].call
+        return self.command(request, parse_oid(oid), oid=oid, **arguments)

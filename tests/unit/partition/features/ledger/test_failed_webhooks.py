@@ -1,0 +1,146 @@
+"""A signed webhook is credited once or listed, and the ledger keeps neither secrets nor erased players."""
+
+import json
+from urllib.parse import quote
+
+import pytest
+
+from connserver.cluster.admin_api.ledger import AssignPayment, ListLedger
+from connserver.cluster.admin_api.objects import AbandonJob, RetryCall
+from connserver.cluster.admin_api.players import EraseUser
+from connserver.cluster.feature_levels import FeatureLevel
+from tests.unit.partition.features.ledger.game import DAY_S, SECRET, Shop
+
+
+def test_a_key_outlasts_its_request() -> None:
+    shop = Shop()
+    assert shop.pay("p1", email="ann@example.com") == 200
+    assert "ann@example.com" in shop.stored()
+    shop.world.advance(37 * DAY_S)
+    assert "ann@example.com" not in shop.stored()
+    shop.world.restart(1000 * DAY_S)
+    assert shop.pay("p1") == 200
+    assert shop.orders() == ["p1"]
+
+
+def test_keys_from_before_the_upgrade_still_count() -> None:
+    shop = Shop()
+    shop.cluster.set_level(FeatureLevel.UPDATES)
+    assert (shop.pay("p1"), shop.pay("p2", "nobody")) == (200, 404)
+    assert not shop.entries() and len(shop.world.discarded) == 1
+    shop.cluster.set_level(FeatureLevel.RESTORES)
+    assert shop.pay("p1") == 200
+    assert shop.orders() == ["p1"]
+
+
+@pytest.mark.parametrize("product", ["new", "bug", "teapot"])
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_a_failure_is_listed_until_an_attempt_succeeds(product: str, by_operator: bool) -> None:
+    shop = Shop()
+    assert shop.pay("p1", product=product) == shop.pay("p1", product=product) >= 400
+    shop.products.add(product)
+    shop.world.restart(40 * DAY_S)
+    shop.world.use([shop.plugin()])
+    shop.world.advance(2 * DAY_S)
+    assert [(row.kind, row.user, row.arguments) for row in shop.world.parked] == [
+        ("payment", "annabel", "key='p1'")
+    ]
+    if by_operator:
+        shop.on_parked(RetryCall)
+        assert shop.orders() == ["p1"]
+    assert shop.pay("p1", product=product) == 200
+    assert shop.orders() == ["p1"] and not shop.world.parked
+
+
+@pytest.mark.parametrize("provider_is_first", [False, True])
+def test_new_code_finds_the_player_of_a_rejected_request(provider_is_first: bool) -> None:
+    shop = Shop()
+    assert shop.pay("p1", None, buyer="bob") == shop.pay("p1", None, buyer="bob") == 400
+    shop.on_parked(RetryCall)
+    assert len(shop.world.parked) == 1
+    shop.player_field = "buyer"
+    if provider_is_first:
+        shop.pay("p1", None, buyer="bob")
+    shop.on_parked(RetryCall)
+    assert shop.orders("bob") == ["p1"] and not shop.world.parked
+
+
+@pytest.mark.parametrize("player", ["ghost", None])
+def test_an_assigned_payment_counts_once(player: str | None) -> None:
+    shop = Shop()
+    shop.pay("p1", player)
+    for step in shop.world.steps_of(lambda: shop.on_parked(AssignPayment, user="bob")):
+        assert shop.orders("bob") == ["p1"], step
+    shop.world.login("ghost")
+    shop.pay("p1", player)
+    shop.pay("p1", "bob")
+    assert (shop.orders("bob"), shop.orders("ghost"), shop.world.parked) == (["p1"], [], [])
+
+
+def test_a_half_delivered_payment_continues_where_it_failed() -> None:
+    shop = Shop()
+    shop.is_till_open = False
+    assert shop.pay("p1", till=True) == 403
+    with pytest.raises(ValueError, match="a part of this payment has reached annabel"):
+        shop.on_parked(AssignPayment, user="bob")
+    shop.world.restart(100 * DAY_S)
+    shop.is_till_open = True
+    shop.on_parked(RetryCall)
+    assert shop.orders() == ["p1"] and not shop.world.parked
+    assert [till["orders"] for till in shop.world.all("till").values()] == [["p1"]]
+
+
+def test_a_removed_payment_is_not_listed_again() -> None:
+    shop = Shop()
+    shop.pay("p1", "ghost")
+    shop.on_parked(AbandonJob)
+    assert shop.pay("p1", "ghost") == 404 and not shop.world.parked
+
+
+def test_secrets_are_not_stored_but_a_replay_has_them() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    for token, status in (("guess", 403), (SECRET, 204)):
+        assert not shop.entries()
+        body = json.dumps({"id": "p1", "player": "annabel", "token": token})
+        headers = {"Authorization": token, "Cookie": "crumbs"}
+        assert (
+            shop.world.http("POST", f"/token?token={quote(token)}", body=body, headers=headers).status
+            == status
+        )
+    assert not any(text in shop.stored() for text in (SECRET, quote(SECRET), "crumbs"))
+    shop.world.restore(backup)
+    assert shop.orders() == ["p1"]
+
+
+def test_an_erasure_leaves_only_the_keys() -> None:
+    shop = Shop()
+    shop.pay("p1", email="ann@example.com")
+    shop.pay("p2", path="/forward", email="ann@example.com")
+    shop.pay("p3", product="new", email="ann@example.com")
+    shop.pay("p4", "bob", path="/forward", email="bob@example.com")
+    shop.world.login("email")
+    for name in ("annabel", "email"):
+        shop.on_user(EraseUser, name)
+    assert "ann" not in shop.stored() and "bob@example.com" in shop.stored()
+    assert [row.arguments for row in shop.world.parked] == ["key='p3'"]
+    shop.world.login("annabel")
+    assert shop.pay("p1") == shop.pay("p2", path="/forward") == 204
+    assert shop.orders() == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [({"search": "P1"}, ["p1"]), ({"search": "in-77"}, ["p3"]), ({"user": "bob"}, ["p2", "p3", "p4"])],
+)
+def test_support_finds_a_payment(arguments: dict, expected: list[str]) -> None:
+    shop = Shop(partitions=1)
+    shop.pay("p1")
+    shop.pay("p2", "bob")
+    shop.world.advance(37 * DAY_S)
+    shop.pay("p3", "bob", invoice="IN-77")
+    shop.pay("p4", "bob", product="new")
+    pages = [shop.command(ListLedger, 0, limit=1, **arguments)]
+    while pages[-1]["next"]:
+        pages.append(shop.command(ListLedger, 0, limit=1, after=pages[-1]["next"], **arguments))
+    assert sorted(row["reference"] for page in pages for row in page["rows"]) == expected

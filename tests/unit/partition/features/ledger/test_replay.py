@@ -1,0 +1,195 @@
+"""After a restore, the later entries of the ledger apply once and in order, before anybody logs in."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from connserver import ClientError
+from connserver.cluster.admin_api.ledger import AssignPayment
+from connserver.cluster.admin_api.objects import CallMethod, RetryCall
+from connserver.cluster.admin_api.players import ChangeRoles, EraseUser, KickUser
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import even_groups
+from connserver.protocol.names import JUDGE
+from connserver.protocol.records import pack_record
+from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
+from partition.features.ledger.merging import Merge
+from tests.unit.partition.features.ledger.game import DAY_S, Shop
+
+
+def ban(shop: Shop, user: str, for_s: float | None = None) -> None:
+    shop.on_user(CallMethod, user, method=f"game.mod.{JUDGE}", fields={"penalty": "ban", "for_s": for_s})
+
+
+def login(shop: Shop, user: str) -> str:
+    try:
+        shop.world.login(user).call("logout")
+    except ClientError as error:
+        return error.code
+    return "ok"
+
+
+def test_payments_keep_their_order_across_groups_and_crashes() -> None:
+    shop = Shop()
+    shop.pay("before")
+    backup = shop.world.backup()
+    for number in range(6):
+        shop.pay(f"p{number}", path="/forward" if number % 3 else "/pay", till=True)
+    expected = shop.orders()
+    shop.world.advance(DAY_S)
+    shop.cluster.load_backup(backup, [])
+    for step in shop.world.steps_of(shop.cluster.finish_replay):
+        assert shop.orders() == expected and not shop.world.parked, step
+    shop.world.check()
+
+
+def test_every_group_keeps_players_out_until_the_end() -> None:
+    shop = Shop()
+    other = shop.world.login("cleo", apart_from=shop.ann)
+    backup = shop.world.backup()
+    shop.pay("p1")
+    shop.cluster.load_backup(backup, [])
+    assert login(shop, "annabel") == login(shop, other.user) == "restoring"
+    assert shop.world.http("POST", "/pay").status == 503
+    shop.cluster.resume(other)
+    assert other.resume_error["code"] == "restoring"
+    shop.cluster.finish_replay()
+    assert login(shop, other.user) == "ok"
+
+
+def test_a_webhooks_job_keeps_its_id() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    shop.pay("p1", mail=True)
+    shop.pay("p2", mail=True)
+    shop.world.advance(5)
+    shop.world.restore(backup)
+    shop.world.advance(5)
+    assert list(Counter(shop.job_ids).values()) == [2, 2]
+
+
+def test_what_cannot_be_applied_is_listed() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    shop.ann.call("game.redeem", order="unrecorded", is_recorded=False)
+    shop.pay("expired")
+    shop.world.advance(37 * DAY_S)
+    shop.world.login("annabel").call("game.redeem", order="recorded", is_recorded=True)
+    shop.world.login("cleo")
+    shop.pay("p1", "cleo")
+    shop.world.restore(backup)
+    assert shop.orders() == ["recorded"]
+    listed = sorted((row.user, row.method) for row in shop.world.parked)
+    assert listed == [("annabel", "/pay"), ("annabel", "game.redeem"), ("cleo", "game.pay")]
+
+
+def test_bans_roles_and_kicks_apply_again() -> None:
+    shop = Shop()
+    ban(shop, "bob")
+    shop.on_user(ChangeRoles, "dora", add=["admin"])
+    backup = shop.world.backup()
+    ban(shop, "bob", 0)
+    shop.on_user(ChangeRoles, "dora", add=["tester"], remove=["admin"])
+    shop.on_user(KickUser, "annabel")
+    shop.world.login("newcomer")
+    ban(shop, "newcomer", 100)
+    shop.world.advance(60)
+    shop.world.restore(backup)
+    assert (login(shop, "bob"), login(shop, "newcomer")) == ("ok", "banned")
+    assert shop.on_user(ChangeRoles, "dora")["roles"] == ["tester"]
+    shop.cluster.resume(shop.ann)
+    assert shop.ann.resume_error["error"] == "session_expired"
+    shop.world.advance(40)
+    assert login(shop, "newcomer") == "ok"
+    shop.world.check()
+
+
+def test_the_bans_of_a_bad_update_stay_left_out() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    ban(shop, "bob")
+    shop.ann.call("game.cheat")
+    assert login(shop, "annabel") == "banned"
+    with pytest.raises(ValueError, match="bans"):
+        shop.world.restore(backup, "bans")
+    for leave_out in (["ban:game"], []):
+        shop.world.restore(backup, *leave_out)
+        assert (login(shop, "annabel"), login(shop, "bob")) == ("ok", "banned")
+
+
+def test_an_erasure_is_repeated_and_lifts_no_ban() -> None:
+    shop = Shop()
+    shop.pay("p1")
+    backup = shop.world.backup()
+    shop.pay("p2")
+    shop.world.login("cleo")
+    for name in ("bob", "cleo"):
+        ban(shop, name)
+    for name in ("annabel", "bob", "cleo"):
+        shop.on_user(EraseUser, name)
+    for _ in range(2):
+        shop.world.restore(backup)
+        assert not shop.world.all("player") and not shop.world.parked
+        assert not any(name in shop.stored() for name in ("annabel", "'bob'", "cleo"))
+        assert login(shop, "bob") == login(shop, "cleo") == "banned"
+    shop.world.restore(backup, "erasure")
+    assert shop.orders() == ["p1"] and login(shop, "bob") == "banned"
+    assert [row.arguments for row in shop.world.parked] == ["key='p2'"]
+    shop.world.check()
+
+
+@pytest.mark.parametrize("path", ["/pay", "/forward"])
+def test_a_repeated_erasure_spares_the_next_player_with_that_name(path: str) -> None:
+    shop = Shop()
+    shop.pay("p1")
+    backup = shop.world.backup()
+    shop.on_user(EraseUser, "annabel")
+    shop.world.login("annabel")
+    shop.pay("p2", path=path)
+    for _ in range(2):
+        shop.world.restore(backup)
+    shop.world.login("annabel")
+    shop.on_parked(RetryCall)
+    assert shop.orders() == ["p2"]
+
+
+def test_a_replaced_secret_does_not_return() -> None:
+    def secrets(**updated: int) -> Image:
+        stored = StoredSecrets({name: EncryptedSecret(bytes(at), float(at)) for name, at in updated.items()})
+        return Image(SECRETS_LOCAL, stored.KIND, 1, pack_record(stored))
+
+    changes = Merge([secrets(A=1, B=2)], [secrets(B=3, C=4)], ["secret:C"]).changes(even_groups(2))
+    assert [image.data for image in changes] == 2 * [secrets(A=1, B=3).data]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_after_any_restores_each_payment_is_credited_once_or_listed(seed: int) -> None:
+    random = Random(seed)
+    shop = Shop(seed=seed)
+    names = ["annabel", "bob", "cleo", "dora", "emil"]
+    backups = [shop.world.backup()]
+    payments: dict[str, str] = {}
+    for _ in range(50):
+        name = random.choice(names)
+        match random.choice(["pay", "pay", "login", "backup", "restore", "restore", "resolve", "resolve"]):
+            case "pay":
+                order = f"p{random.randrange(10)}"
+                shop.pay(order, payments.setdefault(order, name), till=order > "p5")
+            case "login":
+                login(shop, name)
+            case "backup":
+                backups.append(shop.world.backup())
+            case "restore":
+                backups.append(shop.world.backup())
+                shop.cluster.load_backup(random.choice(backups), [])
+                shop.world.advance(random.choice((0, 0.05, 0.1)))
+                backups.append(shop.world.backup())  # in the middle of the replay
+                shop.cluster.finish_replay()
+            case "resolve" if shop.world.parked:
+                request = random.choice((RetryCall, AssignPayment, AssignPayment))
+                shop.on_parked(request, random.randrange(len(shop.world.parked)), user=name)
+        credited = [order for name in names for order in shop.orders(name)]
+        listed = [row.arguments.split("'")[1] for row in shop.world.parked]
+        assert sorted(credited + listed) == sorted(payments)
+    shop.world.check()
