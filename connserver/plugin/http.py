@@ -59,7 +59,7 @@ class HttpRequest:
     target: str
     headers: Mapping[str, str] = field(default_factory=dict, hash=False)
     body: bytes = b""
-    is_replay: bool = field(default=False, kw_only=True)
+    is_replay: bool = False
 
     @property
     def path(self) -> str:

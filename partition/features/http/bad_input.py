@@ -71,9 +71,7 @@ class WatchedRequest(TrackedRequest):
         """A copy of a request, from which nothing has been read."""
         reads: list[tuple[Any, bool]] = []
         headers = _Fields(request.headers, reads, is_json=False)
-        watched = cls(
-            request.method, request.target, headers, request.body, reads, is_replay=request.is_replay
-        )
+        watched = cls(request.method, request.target, headers, request.body, request.is_replay, reads)
         watched.__dict__["verified"] = request.verified  # a signature counts even if the function then fails
         return watched
 

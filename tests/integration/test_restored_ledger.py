@@ -1,0 +1,58 @@
+"""The commands of the ledger, and its way through `restore` and `up --from`."""
+
+import json
+import shutil
+from urllib.request import urlopen
+
+import pytest
+
+from tests.integration.test_restore import BACKUPS, PLAYERS, PLUGIN, Game, game  # noqa: F401
+from tests.support.cluster import wait_for
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+
+WEBHOOK = """
+@plugin.http("POST", "/pay", on=lambda sent: sent.json()["to"], key=lambda sent: sent.json()["id"])
+def pay(ctx, me: Player, request):
+    me.gold += 100
+"""
+
+
+def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:  # noqa: F811
+    def pay_all() -> None:
+        for player in PLAYERS:
+            body = json.dumps({"to": player, "id": f"order-{player}"}).encode()
+            urlopen(f"http://127.0.0.1:{game.cluster.ports[0]}/pay", body).close()
+
+    game.code.write_text(PLUGIN + WEBHOOK)
+    game.configure(BACKUPS)
+    game.cluster.up()
+    wait_for("a backup", lambda: game.cluster.status()["last_backup"], 60)
+    game.earn(5)
+    game.code.write_text(f"{PLUGIN}{WEBHOOK}# an update")
+    game.run("plugin", "reload", "game")
+    game.run("group", "split", "0", "--yes")
+    game.earn(2)
+    pay_all()
+    (entry,) = game.cluster.ask("ledger", "list", "--search", "order-bob")["entries"]
+    assert entry["user"] == "bob"
+
+    restore = "restore", "--before", "update", "--yes", "--leave-out"
+    assert "one of: all, payment:/pay" in game.run(*restore, "payments", status=1)
+    assert "payment:/pay (5)" in game.run(*restore, entry["id"])
+    assert "dismissed" in game.run("ledger", "list", "--user", "bob")
+    assert "bob has received" in game.run("ledger", "assign", entry["id"], "--to", "bob")
+    assert "is applied" in game.run("ledger", "assign", entry["id"], "--to", "ann", status=1)
+    assert game.earn() == 105
+    wait_for("a backup", lambda: game.cluster.status()["last_backup"], 60)
+
+    game.run("down")
+    offsite = str(shutil.move(game.state / "backups.d", game.cluster.folder / "offsite"))
+    game.run("reset", "--yes")
+    try:
+        assert "payment:/pay (6)" in game.run("up", "--from", offsite, "--before", "update", "--detach")
+        assert game.earn() == 105
+        pay_all()
+        assert game.earn() == 105
+    finally:
+        game.run("down")
