@@ -29,6 +29,8 @@ from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable,
 from connserver.protocol.ids import format_oid, parse_oid
 from connserver.protocol.records import field
 
+QUEUED_KINDS: Final = ("deletion", "payment", "refund")
+"""Parked work that can continue in another group, and fail there, after its retry has been answered."""
 CANCEL_BATCH_JOBS: Final = 200
 CANCEL_PASSES: Final = 3
 """A job that was running during one pass may await a retry in the next."""
@@ -108,7 +110,7 @@ def retry_call(admin: Admin, call: Name) -> RetriedCall:
     before = find()
     admin.call(RetryCall(group=group, oid=oid))
     if (parked := find()) is None:
-        is_queued = before is not None and (before.borrows or before.kind == "deletion" or bool(before.job))
+        is_queued = before is not None and (before.borrows or before.kind in QUEUED_KINDS or bool(before.job))
         return RetriedCall(oid, done=not is_queued)
     if not parked.incident:
         raise ClusterError(f"the call is still parked: {parked.reason}")

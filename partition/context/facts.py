@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, get_args
 
+from connserver.limits import GUEST_ROLE
 from connserver.plugin.context import FactType
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.model import is_text
-from connserver.protocol.objects import Sensitive
+from connserver.protocol.objects import Object, Sensitive
 from connserver.world import Entity
 from partition.kernel.handlers.effects import RecordFact
 from partition.kernel.handlers.methods import Method
@@ -47,7 +48,21 @@ def checked_fact(
         partition=context.partition,
         target=0 if me is None else me.oid,
         name="" if me is None else me.named,
-        handler=context.method.name,
+        source=_source_of(context, type, me),
         method=method.name,
         arguments=context.checked_arguments(method, None, arguments),
     )
+
+
+def _source_of(context: RunContext, type: FactType, me: Object | None) -> str:
+    """Say who has decided, so that a restore can leave out the bans of a bad update and keep the others."""
+    caller = context.caller
+    if type in ("payment", "refund"):
+        return context.method.name
+    if me is None:
+        return "erasure"
+    if caller.is_operator:
+        return "operator"
+    if caller.user != me.oid and caller.roles - {GUEST_ROLE}:
+        return "staff"
+    return "game"

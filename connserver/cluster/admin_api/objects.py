@@ -262,6 +262,7 @@ class ParkedCall(AdminRecord):
     """Work whose `method` has failed on `object`.
 
     Its `kind` is "call", "then", "timer", "job", "each" (a paused `ctx.each`) or "deletion" (of an avatar).
+    For an entry of the ledger, it is that entry's type.
     Work that can no longer run has the reason in `discarded`, and a Unix time. `arguments` is for display.
     `omitted` counts earlier losses of the method, for which the list has no room.
     """

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from connserver.cluster.admin_api.ledger import EntryType
-from connserver.limits import GUEST_ROLE
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.records import replace
 from partition.features.ledger.entries import PSEUDONYM_RETENTION_S, Details, Entry, slot_of_fact
@@ -54,7 +53,7 @@ class Recording:
             key=0,
             at=0,
             type=fact.type,
-            source=_source_of(fact, caller),
+            source=fact.source,
             target=fact.target,
             name=fact.name,
             reference=fact.key,
@@ -92,16 +91,3 @@ class Recording:
         if is_replayed and entry.source != OPERATOR:
             return  # restored calls and timers act on the past, and must not displace a later decision
         ledger.succeed(oid, replace(entry, key=slot.key, at=ledger.next_time(former)))
-
-
-def _source_of(fact: RecordFact, caller: Caller) -> str:
-    """Say who has decided, so that a restore can leave out the bans of a bad update and keep the others."""
-    if fact.type in ("payment", "refund"):
-        return fact.handler
-    if caller.is_operator:
-        return OPERATOR
-    if not fact.target:
-        return "erasure"
-    if caller.user != fact.target and caller.roles - {GUEST_ROLE}:
-        return "staff"
-    return "game"

@@ -147,9 +147,9 @@ class Erase(Struct, frozen=True, kw_only=True):
 
 
 class RecordFact(Struct, frozen=True, kw_only=True):
-    """`ctx.record(…)` in `handler`: adds an entry about the object `target` and its `name` to the ledger.
+    """`ctx.record(…)`: adds an entry about the object `target` and its `name` to the ledger.
 
-    Without a `method`, a restore can only list it.
+    Without a `method`, a restore can only list it. For `source`, see `Entry`.
     """
 
     type: FactType
@@ -157,7 +157,7 @@ class RecordFact(Struct, frozen=True, kw_only=True):
     partition: int
     target: int
     name: str
-    handler: str
+    source: str
     method: str = ""
     arguments: Message = field(default_factory=dict)
 

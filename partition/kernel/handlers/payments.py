@@ -35,7 +35,7 @@ def _record_unrepeatable(outcome: Outcome, caller: Caller, handler: str, payer: 
             partition=partition_of(payer.oid),
             target=payer.oid,
             name=payer.named,
-            handler=handler,
+            source=handler,
         )
         outcome.effects.append(fact)
 
