@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Set
 
 from partition.features.worlds.layout import zone_address
-from partition.features.worlds.records import PendingArrivals, record_id
+from partition.features.worlds.records import PendingArrivals
 from partition.kernel.system_objects import SystemObjects
+from partition.objects.record_ids import record_id
 
 
 class ZonesWithArrivals:

@@ -32,7 +32,7 @@ from partition.context.context import RunContext
 from partition.declared.world_table import EntityKind, SpawnPoint
 from partition.features.core import Core
 from partition.features.worlds.layout import is_instance, zone_address
-from partition.features.worlds.records import Locator, Vacancy, instance_id, record_id
+from partition.features.worlds.records import Locator, Vacancy, instance_id
 from partition.features.worlds.server_runs import world_method
 from partition.features.worlds.spawn_points import chunk_of_point, generated_points
 from partition.features.worlds.terrain.terrain import Terrain
@@ -44,6 +44,7 @@ from partition.kernel.system_objects import StoredRecord
 from partition.kernel.waiting.postponed import PROBE_S
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.operations import CallObject
+from partition.objects.record_ids import record_id
 
 SPAWNS_PER_TICK: Final = 64
 """Per zone, so that a player who enters a new zone does not stall the others."""

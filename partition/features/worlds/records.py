@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from connserver.protocol.ids import local_of, named_id, object_id, partition_of
+from connserver.protocol.ids import partition_of
 from partition.features.worlds.layout import zone_address
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.messages.callers import Caller
 from partition.messages.operations import Refusal
 from partition.messages.world_operations import Controller
+from partition.objects.record_ids import record_id
 
 HANDOVER = "world.handover"
 """The cause of a handover's changes in the history."""
@@ -160,8 +161,3 @@ def ownerships(objects: SystemObjects, holder: int) -> list[tuple[int, Ownership
     return [
         pair for pair in objects.in_partition(Ownership, partition_of(holder)) if pair[1].holder == holder
     ]
-
-
-def record_id(kind: str, key: int | str, near: int) -> int:
-    """Return the ID of the record with this key in the partition of `near`."""
-    return object_id(partition_of(near), local_of(named_id(kind, str(key))))

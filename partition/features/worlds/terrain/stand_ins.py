@@ -12,9 +12,9 @@ from typing import ClassVar
 from connserver.protocol.ids import object_id
 from connserver.world.maps.chunks import ChunkKey, ChunkTiles, read_ground
 from partition.features.core import Core
-from partition.features.worlds.records import record_id
 from partition.features.worlds.terrain.terrain import Terrain
 from partition.kernel.system_objects import StoredRecord
+from partition.objects.record_ids import record_id
 
 
 class StandIn(StoredRecord):

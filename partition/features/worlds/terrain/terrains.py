@@ -17,7 +17,6 @@ from partition.declared.world_table import WorldKind
 from partition.features.administration.objects import delete_object
 from partition.features.core import Core
 from partition.features.worlds.layout import region_at
-from partition.features.worlds.records import record_id
 from partition.features.worlds.terrain.blockers import BlockerReports
 from partition.features.worlds.terrain.draft import TileDraft
 from partition.features.worlds.terrain.floors import FloorTerrain
@@ -30,6 +29,7 @@ from partition.features.worlds.zone import Zone
 from partition.kernel.waiting.work import Repeat
 from partition.messages.callers import Caller
 from partition.messages.reruns import ChunkName
+from partition.objects.record_ids import record_id
 
 UNLOAD_INTERVAL_S: Final = 30.0
 KEPT_TILES: Final = 48
