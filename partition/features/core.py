@@ -26,6 +26,7 @@ from partition.kernel.calls import Calls
 from partition.kernel.executor import Executor
 from partition.kernel.handlers.causes import Causes
 from partition.kernel.outbox import Outbox
+from partition.kernel.payment_stamps import PaymentStamps
 from partition.kernel.rounds import Rounds
 from partition.kernel.scans import Scans
 from partition.kernel.stops import Stops
@@ -88,6 +89,7 @@ class Core:
         self.ledger = Ledger(objects, executor, self.router)
         self.recording = Recording(self.ledger, self.outcomes)
         self.blanking = Blanking(self.ledger, self.outcomes)
+        self.payment_stamps = PaymentStamps(objects, self.outcomes)
         self.calls = Calls(objects, self.router, self.outcomes)
         self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
         self.states = States(number, objects, self.outbox, self.outcomes, self.router)

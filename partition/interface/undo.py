@@ -25,6 +25,7 @@ from partition.features.undo.steps import (
 from partition.features.undo.tiles import reversed_tiles
 from partition.features.worlds.records import AvatarDeletion
 from partition.kernel.calls import Continuation
+from partition.kernel.payment_stamps import stamp_id
 from partition.kernel.system_objects import records_in
 from partition.messages.operations import Reversal
 
@@ -41,6 +42,7 @@ __all__ = [
     "other_differences",
     "reversed_in",
     "reversed_tiles",
+    "stamp_id",
     "undone_actions",
     "unfinished_actions",
     "with_timers",

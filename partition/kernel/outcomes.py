@@ -24,6 +24,7 @@ from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from partition.kernel.executor import Again, Executor
+from partition.kernel.handlers.causes import is_payment
 from partition.kernel.handlers.effects import Background, CallEffect, Outcome
 from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.handlers.lineage import Descendants
@@ -76,6 +77,8 @@ class Outcomes:
         """This outcome has filled `Store.deleted_users`."""
         self.paid: Signal[[int]] = Signal()
         """A payment has reached this user."""
+        self.payment_stored: Signal[[Outcome]] = Signal()
+        """This step of a payment has changed objects."""
         self.shared_changed: Signal[[]] = Signal()
         """Objects that clients see have changed."""
         self.settling: Signal[[]] = Signal()
@@ -153,6 +156,8 @@ class Outcomes:
                     self.timers.take(image.oid)
                 self.deleted.emit(image.oid)
         if outcome.images:
+            if outcome.caller is not None and is_payment(outcome.caller.action):
+                self.payment_stored.emit(outcome)
             # An operator's change has no `partition`.
             partition = outcome.partition if outcome.partition >= 0 else partition_of(outcome.images[0].oid)
             if partition in self._transients.unsaved:

@@ -18,6 +18,7 @@ from connserver.protocol.records import replace
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
 from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.handlers.causes import is_payment, new_payment
 from partition.kernel.handlers.effects import Call, Outcome, SetTimer
 from partition.kernel.handlers.invocation import Invocation, stored_call
 from partition.kernel.handlers.policies import TIMER
@@ -60,6 +61,8 @@ class TimerRuns:
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
+            if is_payment(caller.action):
+                effect = replace(effect, is_paid=True)
             self.timers.apply(effect, caller.lineage)
             for listener in self.was_set.listeners:
                 listener(effect.oid, effect.name)
@@ -128,6 +131,9 @@ class TimerRuns:
         self.timers.remove(timer)  # first, because the history shows it as the handler's change
         self._running = timer
         invocation.caller = replace(invocation.caller, lineage=timer.identity)
+        if timer.is_paid:
+            payment = new_payment(self._turn.now, self.dispatcher.random, is_silent=True)
+            invocation.caller = replace(invocation.caller, action=payment)
         outcome = self._outcomes.executor.execute(invocation, work)
         self._running = None
         if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
@@ -166,6 +172,7 @@ class TimerRuns:
             due=timer.first_after(max(self._turn.now, timer.due)),
             arguments=timer.arguments,
             every_s=timer.every_s,
+            is_paid=timer.is_paid,
         )
 
     @property

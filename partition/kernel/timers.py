@@ -38,6 +38,7 @@ class Timer(Struct, frozen=True):
 
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
     `lineage`: see `partition.kernel.handlers.lineage`. It is 0 if release 0.7.0 may have to read the timer.
+    `is_paid`: a payment has set it, so its run is a payment too, which an undo keeps.
     """
 
     oid: int
@@ -49,6 +50,7 @@ class Timer(Struct, frozen=True):
     every_s: float = 0.0
     in_period: bool = False
     lineage: int = 0
+    is_paid: bool = False
 
     @property
     def identity(self) -> int:
@@ -70,6 +72,8 @@ def _stored(timer: Timer) -> Message:
     }
     if timer.in_period:
         stored["in_period"] = True
+    if timer.is_paid:
+        stored["is_paid"] = True
     if timer.lineage:
         stored["lineage"] = timer.lineage
     return {**stored, "every_s": timer.every_s} if timer.every_s else stored
@@ -154,6 +158,7 @@ class Timers:
                 every_s=stored.get("every_s", 0.0),
                 in_period="in_period" in stored,
                 lineage=stored.get("lineage", 0),
+                is_paid="is_paid" in stored,
             )
             self._index(timer)
             heapq.heappush(self._queue, (due, oid))
@@ -195,6 +200,9 @@ class Timers:
         )
         if timer.every_s and self._dispatcher.level >= FeatureLevel.UPDATES:
             timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
+        is_paid = change.is_paid or (former is not None and former.is_paid)
+        if is_paid and self._dispatcher.level >= FeatureLevel.RESTORES:
+            timer = replace(timer, is_paid=True)
         if former and _work_of(former) == _work_of(timer):
             lineage = former.identity  # a game may set the same timer at each login
         # IDs alone are not unique: a restored game, or another cluster, assigns them again.

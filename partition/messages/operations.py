@@ -535,7 +535,7 @@ class Reversal(Record, omit_defaults=True):
     are for `partition.features.undo.steps.Expectation`. `timers` names the timers that the object had when
     the undo was planned. For an entity or one of its timers, `entity` is the entity's ID, and `oid` is where
     to look for its body next. For `epoch`, see `CallEntity`. For `volatile`, see `Step`; a timer that has it
-    repeats, and is cancelled whenever it is due.
+    repeats, and is cancelled whenever it is due. For `payment_stamp`, see `partition.kernel.payment_stamps`.
     """
 
     oid: int
@@ -552,6 +552,7 @@ class Reversal(Record, omit_defaults=True):
     entity: int = 0
     epoch: int = 0
     volatile: list[list[Any]] | None = None
+    payment_stamp: int | None = None
 
 
 class Undo(Operation, tag="undo"):

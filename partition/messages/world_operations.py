@@ -39,6 +39,7 @@ class TimerInTransit(Record, omit_defaults=True):
     arguments: Fields
     every_s: float = 0.0
     lineage: int = 0
+    is_paid: bool = False
 
 
 class Stretch(Row, gc=False):
@@ -75,6 +76,7 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     tracked: bytes = b""
     loan: Loan | None = None
     trail: list[Stretch] = field(default_factory=list)
+    payment_stamp: int = 0
 
 
 class CallEntity(Operation, tag="entity.call"):

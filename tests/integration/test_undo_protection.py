@@ -17,6 +17,7 @@ from connserver.admin.objects import delete_object
 from connserver.admin.undo.plan import Options, Plan
 from connserver.admin.undo.summary import summarize
 from connserver.cli.game_data.undo import describe_result, print_plan
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid, to_bigint
 from connserver.testing import FakeStore
@@ -225,6 +226,7 @@ def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None
 
 @pytest.mark.parametrize("earlier_runs", [2, 600])
 def test_deliveries_by_the_timers_of_a_payment_are_kept(shop: Shop, earlier_runs: int) -> None:
+    shop.world._cluster.set_level(FeatureLevel.UPDATES)  # its timers have no mark, and must be traced
     shop.act("subscribe")
     shop.world.advance(100 * earlier_runs + 50)
     shop.since = moment(shop.world)
@@ -244,6 +246,47 @@ def test_a_payment_after_the_plan_stops_the_undo(shop: Shop) -> None:
     shop.pay(gold=700)
     with pytest.raises(ClusterError, match="a payment reached one of the objects"):
         shop.undos.execute(plan)
+
+
+@pytest.mark.parametrize("is_timer", [False, True])
+def test_a_payment_after_the_last_check_stops_the_undo(shop: Shop, is_timer: bool) -> None:
+    shop.pay(gold=1)
+    shop.act("subscribe")
+    shop.act("earn", gold=10)
+
+    def replace_the_gold() -> None:
+        shop.act("earn", gold=-111)
+        if is_timer:
+            shop.world.advance(100)
+        else:
+            shop.pay(gold=10)
+        shop.world.restart(1)
+
+    with pytest.raises(ClusterError, match="nothing was undone, because player ann has received a payment"):
+        shop.undos.execute_after(shop.plan(), replace_the_gold)
+    assert shop["gold"] == 10
+
+
+def test_a_payments_stamp_is_deleted_with_its_object(shop: Shop) -> None:
+    shop.pay(gold=1)
+    stores = [group.store for group in shop.world._cluster.groups]
+    assert sum(store.count("cs.paid") for store in stores) == 1
+    delete_object(operator(shop.world), shop.ann.oid)
+    assert sum(store.count("cs.paid") for store in stores) == 0
+
+
+def test_a_paid_timer_outlasts_the_history_of_its_payment(shop: Shop) -> None:
+    shop.act("subscribe")
+    shop.world.advance(250)
+    shop.world.restart(1)
+    shop.sql("DELETE FROM history")
+    shop.since = moment(shop.world)
+    shop.act("earn", gold=500)
+    shop.world.advance(100)
+    assert shop.undo() == ["is a payment"]
+    assert shop["gold"] == 130
+    with reading(shop.dsn) as history:
+        assert history.last_payments(parse_oid(shop.ann.oid), 10) == ([], False)
 
 
 def test_protected_and_skipped_kinds_are_listed(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:

@@ -127,6 +127,20 @@ def test_an_avatar_does_not_repay_with_what_was_bought_in_another_zone(site):
         assert site.plan().stays[1].reason.endswith("apart from what was paid for later")
 
 
+def test_a_late_payment_stops_the_undo_of_an_avatar_that_has_moved_on(site):
+    site.loot(site.put_chest(site.ann, (40, 10), 8), 8)
+
+    def pay_and_move():
+        with patch("partition.kernel.outcomes.is_payment", return_value=True):
+            site.game.ask(site.mal, lambda me, ctx: setattr(me, "wood", me.wood + 1))
+        site.world.place(site.mal, ZONES[2])
+
+    with pytest.raises(ClusterError, match="has received a payment"):
+        site.undos.execute_after(site.plan(), pay_and_move)
+    site.undos.execute_after(site.plan(), lambda: site.world.place(site.mal, ZONES[1]))
+    assert sum(group.store.count("cs.paid") for group in site.world._cluster.groups) == 1
+
+
 def test_the_history_of_an_avatar_spans_its_removal(site, postgres):
     oid, wood = site.mal.me["id"], iter(range(20, 30))
     for points in (ZONES, ZONES[::-1]):

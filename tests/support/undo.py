@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,6 +15,7 @@ from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.reading import HistoryReader
 from connserver.admin.undo import area, execution, selection
 from connserver.admin.undo.plan import Options, Plan
+from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.admin_api.worlds import DescribeArea
 from partition.testing import TestWorld
 from partition.testing.deployment import Source
@@ -41,6 +42,18 @@ class Undos:
 
     def execute(self, plan: Plan) -> UUID:
         return execution.execute(self.admin, plan)
+
+    def execute_after(self, plan: Plan, race: Callable[[], object]) -> UUID:
+        """Execute a plan, and let `race` happen after the last look at the history."""
+        call = self.admin.call
+
+        def call_late(request: Any, **options: Any) -> Any:
+            if isinstance(request, BeginUndo):
+                race()
+            return call(request, **options)
+
+        with patch.object(self.admin, "call", call_late):
+            return self.execute(plan)
 
 
 @contextmanager

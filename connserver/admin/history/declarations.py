@@ -31,6 +31,7 @@ class Declarations:
     outdated_groups: list[int] = field(default_factory=list)
     follows_entities: bool = True
     has_undo_transactions: bool = True
+    has_payment_stamps: bool = True
     instance_kinds: set[str] = field(default_factory=set)
     maps_with_floors: dict[str, list[str]] = field(default_factory=dict)
 
@@ -47,6 +48,7 @@ class Declarations:
                 continue
             merged.follows_entities &= details.follows_entities
             merged.has_undo_transactions &= details.has_undo_transactions
+            merged.has_payment_stamps &= details.has_payment_stamps
             merged.instance_kinds.update(details.instance_kinds)
             merged.maps_with_floors |= details.maps_with_floors
             merged.user_kinds.add(details.user)

@@ -55,13 +55,20 @@ WHERE action >= %(since)s AND round <= %(round)s
     AND (oid = ANY(%(own)s) OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
 ORDER BY action DESC LIMIT %(limit)s
 """
-READ_PAYMENTS: Final = """
+READ_PAYMENTS: Final = f"""
 SELECT DISTINCT action FROM history
 WHERE round <= %(round)s AND (oid = %(user)s OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
     AND (substr(action::text, 15, 1) = '8' OR called = ANY(%(handlers)s))
+    AND NOT EXISTS (
+        SELECT FROM history AS run WHERE run.action = history.action
+            AND run.kind = '{TIMER}' AND run.depth = 0 AND run.user_oid = 0 AND run.called <> 'ctx.timer'
+    )
 ORDER BY action DESC LIMIT %(limit)s
 """
-"""The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers."""
+"""The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers.
+
+The runs of paid timers are left out, because they would crowd out the payments themselves.
+"""
 READ_CONDUCT: Final = """
 SELECT oid FROM objects WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s
 UNION SELECT oid FROM newer WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s

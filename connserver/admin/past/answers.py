@@ -92,6 +92,7 @@ class PastAdmin(Admin):
             renamed=self._outline.renamed,
             follows_entities=False,
             has_undo_transactions=False,
+            has_payment_stamps=False,
             instance_kinds=[],
             maps_with_floors={},
             states=[],

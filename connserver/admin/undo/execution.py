@@ -28,7 +28,14 @@ from connserver.protocol.records import asdict, convert, replace
 from connserver.world.stored_tiles import is_chunk
 from partition.interface.history import REDACTED, new_action
 from partition.interface.objects import NAME, TIMER
-from partition.interface.undo import ZONE_FIELDS, Reversal, context_of, intermediate_state, other_differences
+from partition.interface.undo import (
+    ZONE_FIELDS,
+    Reversal,
+    context_of,
+    intermediate_state,
+    other_differences,
+    stamp_id,
+)
 
 DAY_S: Final = 86_400
 RESULT_TIMEOUT_S: Final = 60.0
@@ -54,7 +61,10 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         raise ClusterError(
             "nothing was undone, because another undo has run in the meantime; run the command again"
         )
-    with open_history(admin) as history:
+    # Otherwise an entity could have reached one group with the stamp of a payment that another has yet to
+    # archive.
+    has_entities = any(each.entity for each in plan.objects)
+    with open_history(admin, consistent=has_entities) as history:
         _check_still_valid(history, plan)
         is_transaction = history.declarations.has_undo_transactions
         # Visiting each entity's home first would send the whole undo back and forth between the groups.
@@ -62,6 +72,8 @@ def execute(admin: Admin, plan: Plan) -> UUID:
             replace(step, oid=history.body_of(step.entity)) if step.entity else step
             for step in map(reversal_of, plan.objects)
         ]
+        if history.declarations.has_payment_stamps:
+            steps = [_with_payment_stamp(history, step) for step in steps]
     # An entity's timers are taken before it is removed, and given after it is restored.
     steps.sort(key=lambda step: (step.oid, step.kind != TIMER))
     reversals = _checked_reversals(
@@ -100,7 +112,7 @@ def list_undos(admin: Admin) -> list[UndoState]:
 
 def check_size(plan: Plan) -> None:
     """Raise ClusterError if a plan is too large to be executed."""
-    _checked_reversals([replace(reversal_of(each), common=None) for each in plan.objects])
+    _checked_reversals([replace(reversal_of(each), common=None, payment_stamp=0) for each in plan.objects])
 
 
 def _checked_reversals(steps: list[Reversal]) -> list[ObjectReversal]:
@@ -140,6 +152,14 @@ def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
     else:
         return
     raise ClusterError(f"nothing was undone, because {problem} in the meantime; run the command again")
+
+
+def _with_payment_stamp(history: HistoryReader, step: Reversal) -> Reversal:
+    """Make the workers refuse a step if a payment reaches its object after this snapshot of the history."""
+    if step.kind == TIMER:
+        return step
+    record = fields_of(history.stored_image(stamp_id(step.oid))) or {}
+    return replace(step, payment_stamp=record.get("stamp", 0))
 
 
 def _was_used(history: HistoryReader, undo: ObjectUndo) -> bool:

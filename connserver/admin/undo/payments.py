@@ -60,14 +60,17 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
 
 
 def payments_among(history: HistoryReader, actions: Collection[UUID]) -> set[UUID]:
-    """Select the payments, and the runs of timers that were set by a payment or by such a run."""
+    """Select the payments, and the runs of timers that were set by a payment or by such a run.
+
+    From `FeatureLevel.RESTORES` on, these runs have the ID of a payment. Earlier ones must be traced.
+    """
     return _trace(history, actions, RUNS_PER_QUERY, known=set())
 
 
 def has_new_payment(history: HistoryReader, actions: Collection[UUID], known: set[UUID]) -> bool:
     """Whether the actions include a payment that a plan does not know.
 
-    A payment that arrives during this check is missed, so it does not repeat the plan's long search.
+    It does not repeat the plan's long search, because a payment that arrives meanwhile stops the undo.
     """
     return bool(_trace(history, actions, 1, known) - known)
 

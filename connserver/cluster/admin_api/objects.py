@@ -221,6 +221,8 @@ class KindDetails(AdminRecord):
     """The stored name of each kind that was renamed."""
     states: list[str] = fallback([])
     """The states of the game and of its worlds, as KIND:NAME."""
+    has_payment_stamps: bool = fallback(False)
+    """Whether the cluster is at `FeatureLevel.RESTORES`, which `ObjectReversal.payment_stamp` needs."""
 
 
 class DeclaredKinds(AdminRecord):
@@ -381,6 +383,7 @@ class ObjectReversal(AdminRecord, omit_defaults=True):
     has_timer: bool = False
     entity: int = 0
     volatile: list[list[GameValue]] | None = None
+    payment_stamp: int | None = None
 
 
 class BeginUndo(Request[Empty]):

@@ -59,6 +59,7 @@ class UndoTransactions:
         self._objects = core.objects
         self._outbox = core.outbox
         self._outcomes = core.outcomes
+        self._payment_stamps = core.payment_stamps
         self._rooms = core.rooms
         self._router = core.router
         self._timers = core.timers
@@ -141,6 +142,8 @@ class UndoTransactions:
         try:
             if part.to.oid in self._loans.withheld:
                 raise ClientError("refused", "is being erased")
+            if body in self._store and step.payment_stamp not in (None, self._payment_stamps.of(body)):
+                raise ClientError("refused", "has received a payment in the meantime")
             return check_reversal(
                 self._dispatcher, body, step, self._step(part, step), self._rivals(undo, part, step)
             )

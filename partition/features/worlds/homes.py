@@ -68,6 +68,7 @@ class Homes:
         self._loans = core.loans
         self._executor = core.executor
         self._objects = core.objects
+        self._payment_stamps = core.payment_stamps
         self._router = core.router
         self._timers = core.timers
         self._transients = core.transients
@@ -167,11 +168,14 @@ class Homes:
                     arguments=t.arguments,
                     every_s=t.every_s,
                     lineage=t.identity,
+                    is_paid=t.is_paid,
                 )
                 for t in self._timers.take(body)
             ],
             trail=trail,
+            payment_stamp=self._payment_stamps.of(body),
         )
+        self._payment_stamps.remove(body)
         if known is not None:
             if (player := known[0].players.get(entity.entity_id)) is not None and player.tracked:
                 handover = replace(handover, tracked=player.tracked)
@@ -272,6 +276,7 @@ class Homes:
             self._instances.note_arrival(handover.zone)
         fields |= {"zone": handover.zone, "epoch": handover.epoch}
         self._objects.place(Image(body, handover.kind, handover.schema, _pack(fields)))
+        self._payment_stamps.put(body, handover.payment_stamp)
         if handover.loan is not None:
             self._loans.begin(body, handover.loan)
         self._transients.adopt(body, TransientValues(transients, handover.transient_schema))
@@ -284,6 +289,7 @@ class Homes:
                     due=timer.due,
                     arguments=timer.arguments,
                     every_s=timer.every_s,
+                    is_paid=timer.is_paid,
                 ),
                 timer.lineage,
             )

@@ -49,7 +49,7 @@ def new_payment(now: float, random: Random, *, is_silent: bool = False) -> bytes
 
 
 def is_silent(payment: bytes) -> bool:
-    """Whether a payment triggers no `on_payment` handlers: it is a refund, or such a handler started it."""
+    """Whether a payment triggers no `on_payment` handlers: it is a refund, a timer, or such a handler."""
     return bool(int.from_bytes(payment, "big") & _SILENT)
 
 

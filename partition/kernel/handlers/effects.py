@@ -213,6 +213,7 @@ class SetTimer(Struct, frozen=True, kw_only=True):
     arguments: Message
     cancel: bool = False
     every_s: float = 0.0
+    is_paid: bool = False
 
 
 class Background(Struct, frozen=True, kw_only=True):

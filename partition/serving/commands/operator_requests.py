@@ -218,6 +218,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         states=[f"{table.renamed_kinds.current(each.kind.name)}:{each.name}" for each in table.all_states],
         follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
+        has_payment_stamps=group.dispatcher.level >= FeatureLevel.RESTORES,
         has_undo_transactions=group.dispatcher.level >= FeatureLevel.RETRIES,
         instance_kinds=[
             each.kind.name for world in table.worlds.values() for each in world.instances.values()
