@@ -6,6 +6,7 @@ runs the handlers.
 
 from connserver.plugin.context import Bot, Context, Log, Objects, Room, Timer, Topology
 from connserver.plugin.http import HttpRequest, HttpResponse
+from connserver.plugin.name_keys import name_key
 from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.rooms import Member, RoomObject, every, method, shared
@@ -39,6 +40,7 @@ __all__ = [
     "Topology",
     "every",
     "method",
+    "name_key",
     "secret",
     "sensitive",
     "shared",

@@ -35,6 +35,7 @@ class KindDeclaration:
     source: SourceLine
     undo: UndoPolicy = "reverse"
     is_user: bool = False
+    reuse_names: bool = True
     fixed: Mapping[str, Any] = field(default_factory=dict)
     search: tuple[tuple[str, ...], ...] = ()
 

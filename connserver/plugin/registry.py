@@ -131,6 +131,7 @@ class Plugin:
         search: Iterable[str | tuple[str, ...]] = (),
         undo: UndoPolicy = "reverse",
         fixed: Mapping[str, Any] | None = None,
+        reuse_names: bool = True,
     ) -> Callable[[C], C]:
         """Register a subclass of `Object` as a kind (a type of persistent object).
 
@@ -153,6 +154,8 @@ class Plugin:
           that changed one stays whole unless the operator asks otherwise.
         * `fixed`: options that give the stored fields their meaning, such as `{"lowest": True}`. A plugin
           that changes one is rejected while objects of this kind exist.
+        * `reuse_names`: with False, the [name of a deleted object](objects.md#deleted-names) cannot be used
+          again, so old references never reach a namesake. Use it for guilds.
         """
         source = caller()
         if undo not in get_args(UndoPolicy):
@@ -180,6 +183,7 @@ class Plugin:
                     ),
                     undo=undo,
                     is_user=user,
+                    reuse_names=reuse_names,
                     fixed=dict(fixed or {}),
                     source=source,
                 )

@@ -138,6 +138,12 @@ def is_displayable(name: str) -> bool:
     return name.isprintable() or _JOINERS.sub("", name).isprintable()
 
 
+def without_invisible(word: str) -> str:
+    """Remove the characters that are not printable or have no shape of their own."""
+    printable = "".join(filter(str.isprintable, word))
+    return _INVISIBLE.sub("", printable.replace("\ufe0f", ""))
+
+
 def invisible_in(name: str) -> str:
     """Describe the first invisible character of a name, such as "U+FE0F VARIATION SELECTOR-16", or return "".
 

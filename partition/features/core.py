@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -25,6 +26,7 @@ from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
 from partition.kernel.executor import Executor
 from partition.kernel.handlers.causes import Causes
+from partition.kernel.name_retirement import retire_name
 from partition.kernel.outbox import Outbox
 from partition.kernel.payment_stamps import PaymentStamps
 from partition.kernel.rounds import Rounds
@@ -90,6 +92,7 @@ class Core:
         self.recording = Recording(self.ledger, self.outcomes)
         self.blanking = Blanking(self.ledger, self.outcomes)
         self.payment_stamps = PaymentStamps(objects, self.outcomes)
+        self.outcomes.image_deleted.connect(partial(retire_name, objects, dispatcher))
         self.calls = Calls(objects, self.router, self.outcomes)
         self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
         self.states = States(number, objects, self.outbox, self.outcomes, self.router)

@@ -73,6 +73,8 @@ class Outcomes:
         """By kind, what to call with each changed or deleted object."""
         self.deleted: Signal[[int]] = Signal()
         """A plugin or an operator has deleted the object with this ID."""
+        self.image_deleted: Signal[[Image]] = Signal()
+        """Like `deleted`, with the empty image that names the object's kind."""
         self.users_deleted: Signal[[Outcome]] = Signal()
         """This outcome has filled `Store.deleted_users`."""
         self.paid: Signal[[int]] = Signal()
@@ -154,6 +156,7 @@ class Outcomes:
                 self._discard_failed_work(image.oid)  # first, so that failed timers are listed
                 if not outcome.keeps_timers:
                     self.timers.take(image.oid)
+                self.image_deleted.emit(image)
                 self.deleted.emit(image.oid)
         if outcome.images:
             if outcome.caller is not None and is_payment(outcome.caller.action):

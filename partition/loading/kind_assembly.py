@@ -95,6 +95,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         identities={to: identity_of(step) for to, step in up.items()},
         down=_migrations(plugin, declared, down=True),
         undo=declared.undo,
+        reuse_names=declared.reuse_names,
         fixed=declared.fixed,
         search=declared.search,
     )

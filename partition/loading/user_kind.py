@@ -39,6 +39,11 @@ def choose_user_kind(table: PluginTable, plugins: Sequence[Plugin]) -> None:
     require_defaults(
         kind, source, f"kind {kind.name} is the kind of user objects, which are created at login"
     )
+    if not kind.reuse_names:
+        source.refuse(
+            f"kind {kind.name} is the kind of user objects, and a deleted guest's device logs in under the "
+            "same name; remove `reuse_names=False`"
+        )
     table.kinds.user = kind.name
 
 

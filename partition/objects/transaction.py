@@ -25,6 +25,7 @@ from connserver.protocol.ids import format_oid, named_id, object_id
 from connserver.protocol.objects import Object
 from partition.objects.live_objects import Entries
 from partition.objects.memory import Demand, MemoryLimit
+from partition.objects.retired_names import name_retired, retired_name_id
 from partition.objects.schema.invisible import Part, Parts
 from partition.objects.schema.kinds import REQUIRED, USER, Kind, Kinds
 from partition.objects.shared_change import SharedChange
@@ -150,15 +151,26 @@ class Transaction(Struct, eq=False):
             self.delete(draft.live._oid)
 
     def create(
-        self, kind: Kind, values: Mapping[str, Any], oid: int | None = None, named: str = ""
+        self,
+        kind: Kind,
+        values: Mapping[str, Any],
+        oid: int | None = None,
+        named: str = "",
+        *,
+        is_restored: bool = False,
     ) -> Object:
-        """Create an object with this id or a new one. Raises ClientError `conflict` if the id is taken."""
+        """Create an object with this id or a new one. Raises ClientError `conflict` if the id is taken.
+
+        With `is_restored`, it is the deleted object itself, which may have a retired name.
+        """
         if oid is None:
             oid = self._new_id()
         elif oid >> 48 != self.partition:
             self._raise_wrong_partition(oid)
         if self._exists(oid):
             raise ClientError("conflict", f"{kind.name} {named or format_oid(oid)} already exists")
+        if named and not kind.reuse_names and not is_restored and self._was_deleted(oid):
+            raise name_retired(named)
         live = kind.make(oid, named, values)
         self._created[oid] = (kind, live)
         if kind.codecs:
@@ -201,6 +213,9 @@ class Transaction(Struct, eq=False):
 
     def _exists(self, oid: int) -> bool:
         return oid in self._created or (oid in self._store and oid not in self._deleted)
+
+    def _was_deleted(self, oid: int) -> bool:
+        return oid in self._deleted or retired_name_id(oid) in self._store
 
     def _new_id(self) -> int:
         if self._id_mark is None:

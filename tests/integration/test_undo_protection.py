@@ -28,6 +28,7 @@ from tests.support.operator import operator
 from tests.support.recorded import reading
 from tests.support.undo import Undos, moment, operated
 from tests.unit.connserver.parts.purchases.game import Game
+from tests.unit.partition.objects.test_retired_names import guild_game as retiring_game
 
 pytestmark = pytest.mark.integration
 
@@ -366,6 +367,17 @@ def test_an_erased_row_of_a_skipped_kind_does_not_keep_the_action(shop: Shop) ->
     shop.act("visit")
     shop.sql("UPDATE history SET former = NULL, patch = '' WHERE kind = 'tally'")
     assert (shop.undo(), shop["gold"]) == ([], 100)
+
+
+def test_a_deleted_object_returns_under_its_retired_name(postgres: str) -> None:
+    with operated(postgres, [retiring_game()]) as (world, undos):
+        ann = world.login("ann")
+        ann.call("guild.found", title="owls")
+        since = moment(world)
+        ann.call("guild.disband", guild="guild:owls")
+        assert not world.all("guild")
+        undos.execute(undos.plan("ann", since))
+        assert len(world.all("guild")) == 1
 
 
 def test_a_deleted_user_is_never_restored(shop: Shop) -> None:

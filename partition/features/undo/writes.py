@@ -106,7 +106,8 @@ def _reverse(
         return None
     target = transaction.get(oid)
     if target is None or present is None:
-        transaction.create(kind, field_values(kind, kind.translate(_without_name(fields))), oid, name)
+        values = field_values(kind, kind.translate(_without_name(fields)))
+        transaction.create(kind, values, oid, name, is_restored=True)
         return {}
     changed = {key: value for key, value in fields.items() if value != present.get(key)}
     for key, value in field_values(kind, kind.translate(changed)).items():

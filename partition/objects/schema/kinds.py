@@ -180,6 +180,7 @@ class Kind(Struct, eq=False):
     """Options on which the stored objects depend; see `Plugin.kind`."""
     search: tuple[tuple[str, ...], ...] = ()
     """The paths of each index for `ctx.objects.search`."""
+    reuse_names: bool = True
     is_tracked: bool = False
     """Whether the changes of its objects are reported in `Store.changed_entities`."""
     visible: frozenset[str] = frozenset()

@@ -10,6 +10,7 @@ from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.stored import Stored
 
 GUILDS = ("guild:owls", "guild:foxes", "guild:eels")
+HOUSES = ("York", " YORK", "Tudor", "Stuart")
 SEARCHED_KINDS = ("player", "guild", "lot")
 
 
@@ -21,6 +22,15 @@ class Guilds(Feature):
     @action(4)
     def plunder(self, turn: Turn) -> None:
         turn.send("guilds.plunder", guild=turn.pick(GUILDS))
+
+    @action(4)
+    def found(self, turn: Turn) -> None:
+        turn.send("guilds.found", title=turn.pick(HOUSES))
+
+    @action(3)
+    def disband(self, turn: Turn) -> None:
+        if houses := self.run.stored().references("house"):
+            turn.send("guilds.disband", house=turn.pick(houses))
 
     @action(8)
     def sell(self, turn: Turn) -> None:

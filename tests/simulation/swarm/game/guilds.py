@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from connserver import Context, Page, Reply, method
+from connserver import Context, Object, Page, Reply, method, name_key
 
 from .ledger import SCHEMA, Holder, Player, add_estate, leave_to_vault, plugin, stamp, take_estate, transfer
 from .release import EDITS
@@ -35,6 +35,26 @@ def plunder(ctx: Context, me: Player, guild: Guild, key: str, dice: int) -> None
     stamp(me, key)
     add_estate(me, take_estate(guild))
     ctx.objects.delete(guild)
+
+
+@plugin.kind("dynasty" if "names" in EDITS else "house", reuse_names=False)
+class House(Object):
+    """A guild whose name is used once. A namesake would repeat the stamp of its founding."""
+
+    is_founded: bool = False
+
+    @method("guilds.found", create=True, target=lambda ctx, me, title: name_key(title))
+    def found(self, ctx: Context, caller: Player, key: str, dice: int) -> None:
+        stamp(caller, key)
+        if not self.is_founded:
+            self.is_founded = True
+            stamp(caller, f"founding of {self.named}")
+
+
+@plugin.method("guilds.disband")
+def disband(ctx: Context, me: Player, house: House, key: str, dice: int) -> None:
+    stamp(me, key)
+    ctx.objects.delete(house)
 
 
 @plugin.kind("lot", schema=SCHEMA, search=LOT_INDEXES, index=["state", "gold"])

@@ -42,7 +42,7 @@ for kind in (Player, Vault, Guild, Lot, Table, Twin, Loot, Hero):
         plugin.migrate(kind, to=2, down=True)(merge_gems)
 
 if "names" in EDITS:
-    plugin.migrate(kinds={"guild": "clan", "loot": "pile"})
+    plugin.migrate(kinds={"guild": "clan", "house": "dynasty", "loot": "pile"})
     realm.migrate(maps={"mine": "quarry"})
 
 if "one_way" in EDITS:

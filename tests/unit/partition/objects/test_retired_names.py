@@ -1,0 +1,105 @@
+"""A kind with `reuse_names=False` never gives the name of a deleted object to another."""
+
+import pytest
+
+from connserver import Context, Object, Plugin, Refused, method, name_key
+from connserver.admin.objects import delete_object
+from connserver.errors import PluginLoadError
+from partition.testing import Client, TestWorld
+from tests.support.operator import operator
+
+
+def guild_game(kind: str = "guild", *, reuse_names: bool = False) -> Plugin:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind(kind, reuse_names=reuse_names)
+    class Guild(Object):
+        @method("guild.found", create=True, target=lambda ctx, me, title: name_key(title))
+        def found(self, ctx: Context) -> None: ...
+
+        @method("guild.disband", target="guild")
+        def disband(self, ctx: Context, fails: bool = False) -> None:
+            ctx.objects.delete(self)
+            if fails:
+                raise Refused("no")
+
+    @plugin.method("guild.raze")
+    def raze(ctx: Context, me: Object, guild: Guild) -> None:
+        ctx.objects.delete(guild)
+
+    if kind != "guild":
+        plugin.migrate(kinds={"guild": kind})
+    return plugin
+
+
+def found(player: Client, title: str) -> str:
+    reply = player.call("guild.found", title=title)
+    return str(reply.get("code") or reply.get("error") or "ok")
+
+
+@pytest.mark.parametrize("deleter", ["guild.disband", "guild.raze", "operator"])
+def test_a_deleted_name_is_refused(deleter: str) -> None:
+    world = TestWorld([guild_game()])
+    ann = world.login("ann")
+    for name in ("owls", "foxes", "eels", "bats"):  # in her group and in others
+        assert found(ann, name) == "ok"
+        if deleter == "operator":
+            delete_object(operator(world), f"guild:{name}")
+        else:
+            ann.call(deleter, guild=f"guild:{name}")
+        world.restart(1)
+        assert found(ann, name) == "name_retired"
+        assert ann.call("guild.disband", guild=f"guild:{name}")["error"] == "not_found"
+
+
+def test_a_name_stays_retired_after_a_rename_but_not_without_the_option() -> None:
+    world = TestWorld([guild_game()])
+    ann = world.login("ann")
+    found(ann, "owls")
+    ann.call("guild.disband", guild="guild:owls")
+    world.use([guild_game("clan")])
+    assert found(ann, "owls") == "name_retired"
+    world.use([guild_game("clan", reuse_names=True)])
+    assert found(ann, "owls") == "ok"
+
+
+@pytest.mark.parametrize(("reuse_names", "fails"), [(True, False), (False, True)])
+def test_other_kinds_and_failed_deletions_store_nothing(reuse_names: bool, fails: bool) -> None:
+    world = TestWorld([guild_game(reuse_names=reuse_names)])
+    ann = world.login("ann")
+    found(ann, "owls")
+    ann.call("guild.disband", guild="guild:owls", fails=fails)
+    assert not any(group.store.count("cs.retired") for group in world._cluster.groups)
+
+
+def test_the_names_of_users_cannot_be_retired() -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("player", reuse_names=False)
+    class Player(Object): ...
+
+    @plugin.method("game.look")
+    def look(ctx: Context, me: Player) -> None: ...
+
+    with pytest.raises(PluginLoadError, match="remove `reuse_names=False`"):
+        TestWorld([plugin])
+
+
+@pytest.mark.parametrize(
+    "title",
+    [
+        "CAFÉ Owls ",
+        "Cafe\u0301  Owls",
+        "Café\u3000Owls",
+        "Cafe\ufe0f\u0301 \u200b Owls\u3164",
+        "\uff23afé Owls",
+    ],
+)
+def test_variants_of_a_title_have_one_key(title: str) -> None:
+    assert name_key(title) == "café owls"
+
+
+@pytest.mark.parametrize("title", ["", " ", "\u2800\u200d", "x" * 100_000], ids=len)
+def test_a_blank_or_huge_title_is_refused(title: str) -> None:
+    with pytest.raises(Refused):
+        name_key(title)
