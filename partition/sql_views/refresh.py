@@ -24,6 +24,7 @@ from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW, ViewSchemas
 from partition.archive.in_flight import read_in_flight
 from partition.sql_views.definitions import OBJECT_COLUMNS, View
+from partition.sql_views.dependents import read_scripts, recreate
 from partition.sql_views.in_flight import calls_in, overlay_of
 
 log = telemetry.get_logger(__name__)
@@ -180,13 +181,15 @@ class Refresher:
         for view in new:
             connection.execute(SQL("ANALYZE {}").format(self._table(view.table)))
         dependents = self._schemas.dependent_views(connection)
+        scripts = read_scripts(connection, dependents)
         # Operators' queries take this lock first, so they cannot deadlock with the statements below.
         connection.execute(SQL("LOCK {}").format(self._view(SNAPSHOT_VIEW)))
         for view in new:
             self._create_view(view)
         for table in sorted(unused_tables):
             connection.execute(SQL("DROP TABLE {} CASCADE").format(self._table(table)))
-        for name in sorted(dependents.keys() - self._schemas.dependent_views(connection).keys()):
+        dropped = dependents.keys() - self._schemas.dependent_views(connection).keys()
+        for name in sorted(recreate(connection, scripts, dropped)):
             log.warning("sql.dependent_dropped", view=name, query=" ".join(dependents[name].split()))
 
     def _create_view(self, view: View) -> None:

@@ -271,6 +271,24 @@ def test_a_removed_field_keeps_grants_and_logs_the_dropped_views(
         assert connection.execute(may_read, (reader, column)).fetchone() == (expected,)
 
 
+def test_a_removed_field_keeps_the_views_that_do_not_use_it(archive: Archive) -> None:
+    connection = archive.connection
+    connection.execute(
+        "CREATE VIEW names WITH (security_barrier) AS SELECT named FROM world.player WHERE named LIKE 'a%';"
+        'CREATE VIEW "A list" AS TABLE names; ALTER VIEW "A list" OWNER TO pg_monitor;'
+        "GRANT SELECT (named) ON names TO pg_monitor; COMMENT ON VIEW names IS 'Ann''s'"
+    )
+    details = (
+        "SELECT relowner, reloptions, obj_description(oid, 'pg_class') FROM pg_class "
+        "WHERE relname IN ('names', 'A list') ORDER BY relname"
+    )
+    before = connection.execute(details).fetchall()
+    archive.attach(RENAMED)
+    archive.refresh()
+    assert connection.execute('TABLE "A list"').fetchall() == [("ann",)]
+    assert connection.execute(details).fetchall() == before
+
+
 def test_kinds_can_have_the_names_of_types_and_system_tables(archive: Archive) -> None:
     kinds = ("text", "date", "pg_class")
     archive.attach(
