@@ -191,6 +191,16 @@ class Boards(Part):
             order.replace_stale_keys(place[2])
         self._delete_if_blank(ctx, me)
 
+    @part.internal("erase-overdue")
+    def erase_if_overdue(self, ctx: Context, me: Board, player: str, before: float) -> None:
+        """Erase a player from a board that is older than the season `before`, because its prizes wait."""
+        if 0 < me.season < before:
+            self.drop(ctx, me, UNKNOWN_EPOCH, [0, 0.0, player], scan=LARGEST_INTEGER, erase=True)
+
+    def may_be_overdue(self, ctx: Context) -> bool:
+        """Whether an erasure must look for boards that have outlasted the following season."""
+        return self.awaits_scores(ctx) and ctx.level >= FeatureLevel.RESTORES
+
     def _remove_row(self, ctx: Context, board: Board, key: Key) -> bool:
         """Remove or cancel a row, and return whether it was there."""
         order = self._order(ctx, board)
@@ -241,7 +251,9 @@ class Boards(Part):
         if epoch == board.epoch:
             return place
         order = self._order(ctx, board)
-        stop = 0 if board.tracked and not order.may_have_strays(place[2]) else min(scan, len(board.pages))
+        is_overdue = 0 < board.season < self.season(ctx, previous=True)  # standings keep only two seasons
+        are_keys_known = board.tracked and not is_overdue and not order.may_have_strays(place[2])
+        stop = 0 if are_keys_known else min(scan, len(board.pages))
         start = max(0, stop - 1) // SCAN_PAGES * SCAN_PAGES
         key = order.search(place[2], range(start, stop))
         if key is None and start:

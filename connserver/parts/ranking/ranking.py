@@ -459,6 +459,9 @@ class Ranking(Part):
             elif me.previous is not None and me.previous["season"] == season:
                 me.previous = None
         if erase:
+            if me.season and self._boards.may_be_overdue(ctx):
+                oldest = self._boards.season(ctx, previous=True)
+                ctx.each(self._boards.Board, self._boards.erase_if_overdue, player=me.named, before=oldest)
             for prize_id in me.prizes:
                 ctx.timer(f"prize-{prize_id}").cancel()
             ctx.objects.delete(me)

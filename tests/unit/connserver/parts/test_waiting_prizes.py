@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from connserver.admin.calls import abandon_job, list_parked_calls
 from connserver.admin.players.boards import remove_from_board
 from connserver.cli.game_data import boards
+from connserver.cluster.admin_api.players import EraseUser
 from connserver.cluster.feature_levels import FeatureLevel
 from tests.support.idle import skip_time
 from tests.support.late_handlers import catch_up, failing, release_parked
@@ -108,6 +109,15 @@ def test_a_cheater_who_is_removed_meanwhile_stays_removed(step: str) -> None:
     game = waiting(step)
     remove_from_board(operator(game.world), "b", "ann", previous=True)
     assert final_prizes(game) == [[], [1]]
+
+
+def test_an_erasure_reaches_a_board_that_waits_beyond_the_next_season() -> None:
+    game = waiting("move")
+    skip_time(game.world, DAY_S)
+    game.do("submit", "bob", 1)  # his standing forgets the old row
+    operator(game.world).call(EraseUser(group=operator(game.world).group_of("user", "bob"), user="bob"))
+    game.world.advance(30)
+    assert [page["players"] for page in game.world.all("b-page").values()] == [["ann"]]
 
 
 @both_steps
