@@ -56,6 +56,7 @@ from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
 from partition.testing.updates import Update, warn_only
 from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
+from partition.versions.impact.detached_worlds import remember_detached_worlds
 
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
@@ -388,6 +389,7 @@ class Cluster:
             self._deploy(former)
             raise
         self._fixed, self._declarations = remember_options(self._fixed, running), verdict.declarations
+        self._fixed = remember_detached_worlds(self._fixed, running, plugins)
         self.environment.packages = dict.fromkeys(
             self.environment.packages, self._deployment.packages if self._deployment else ()
         )

@@ -61,7 +61,7 @@ class Update:
         self._impacts = [
             impact
             for group, data in zip(groups, stored, strict=True)
-            for impact in assess(running, outline, data.fixed, group.store.snapshot())
+            for impact in assess(running, outline, data, group.store.snapshot())
         ]
         self._warnings = sorted({text for data in stored for text in speed_warnings(new, data.speeds)})
         self._values = [

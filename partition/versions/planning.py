@@ -113,7 +113,7 @@ class PlannedChange(Struct, frozen=True):
         after = replace(self.plugin_set.keeping_newer(loaded.needs_newer), declarations=verdict.declarations)
         verdict = replace(
             verdict,
-            impacts=verdict.impacts + assess(running, loaded.outline, group.stored.fixed, group.snapshot),
+            impacts=verdict.impacts + assess(running, loaded.outline, group.stored, group.snapshot),
             warnings=verdict.warnings + _still_imported(after),
         )
         return replace(

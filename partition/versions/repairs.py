@@ -86,7 +86,7 @@ def check_offline(
         scan.test(values.all(scan.scope))
     verdict = scan.verdict()
     impacts = [*(with_names(impact, [store]) for impact in verdict.impacts), *verdict.dropped]
-    impacts += assess(running, outline_of(new, data.entities), data.fixed, store.snapshot())
+    impacts += assess(running, outline_of(new, data.entities), data, store.snapshot())
     return replace(verdict, impacts=impacts)
 
 

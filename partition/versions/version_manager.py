@@ -43,6 +43,7 @@ from partition.versions.compatibility.fixed_options import remember_options
 from partition.versions.compatibility.scan import Item, Scope
 from partition.versions.compatibility.stored_data import StoredData, stored_data
 from partition.versions.dry_load import Load, MemoryBudget
+from partition.versions.impact.detached_worlds import remember_detached_worlds
 from partition.versions.loading import (
     DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
@@ -277,6 +278,7 @@ class VersionManager:
         loaded = loaded.with_legacy_recorded()
         # A plugin set written by an earlier release lacks the options of the plugins that ran until now.
         remembered = remember_options(loaded.plugin_set.fixed, self.current.table)
+        remembered = remember_detached_worlds(remembered, self.current.table, loaded.table)
         plugin_set = replace(loaded.plugin_set, fixed=remember_options(remembered, loaded.table))
         write_plugin_set(objects, self._first_partition(store), plugin_set, code)
         self.current = replace(loaded, plugin_set=plugin_set)

@@ -2,5 +2,5 @@
 
 The new version runs only in a separate process, which returns its `outline`. The worker compares that with
 the outline of the running version, and reads a snapshot of its objects (`census`) only where they differ.
-Start with `assess`; `retentions` and `maps` have one topic each. For types, see `compatibility`.
+Start with `assess`; `retentions`, `maps` and `routes` have one topic each. For types, see `compatibility`.
 """

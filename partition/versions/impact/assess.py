@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from connserver.plugin.impacts import Impact, totals
 from partition.declared.plugin_table import PluginTable
 from partition.objects.tables.image_tables import ImageSnapshot
-from partition.versions.compatibility.fixed_options import FixedOptions, remembered_retentions
+from partition.versions.compatibility.fixed_options import remembered_retentions
+from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.impact.census import Census
+from partition.versions.impact.detached_worlds import detached_worlds
 from partition.versions.impact.maps import MapChanges
 from partition.versions.impact.outline import Outline, outline_of
 from partition.versions.impact.retentions import displaced_rooms, lowered_retentions
+from partition.versions.impact.routes import added_routes
 
 
-def assess(running: PluginTable, new: Outline, fixed: FixedOptions, snapshot: ImageSnapshot) -> list[Impact]:
-    """Count what other retentions and maps do to a group's objects."""
+def assess(running: PluginTable, new: Outline, stored: StoredData, snapshot: ImageSnapshot) -> list[Impact]:
+    """Count what other retentions, maps and routes do to a group's objects."""
     old, census = outline_of(running), Census(snapshot)
-    impacts = list(lowered_retentions(remembered_retentions(fixed), new.retentions, census))
+    old = replace(old, worlds=detached_worlds(stored.fixed) | old.worlds)
+    impacts = list(lowered_retentions(remembered_retentions(stored.fixed), new.retentions, census))
     impacts += displaced_rooms(new.kept_s.keys() - old.kept_s.keys(), census)
+    impacts += added_routes(new.implicit_scopes, stored.key_scopes)
     for name in new.worlds:
         world = MapChanges(name, running.worlds.get(name), old, new, census)
         impacts += [*world.removed_entities(), *world.orphans(), *world.displaced(), *world.changed_tiles()]

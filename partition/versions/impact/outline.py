@@ -1,4 +1,4 @@
-"""`Outline`: the retentions and maps of a version of the plugins, as plain values."""
+"""`Outline`: the retentions, maps and routes of a version of the plugins, as plain values."""
 
 from __future__ import annotations
 
@@ -60,7 +60,10 @@ class MapOutline(Struct, frozen=True):
 
 
 class WorldOutline(Struct, frozen=True):
-    """A world's maps, and its kinds other than the avatar, by their stored names."""
+    """A world's maps, and its kinds other than the avatar, by their stored names.
+
+    That of a detached world is stored, so a new field in it or in its maps needs a default.
+    """
 
     maps: dict[str, MapOutline]
     kinds: list[str]
@@ -72,6 +75,8 @@ class Outline(Struct, frozen=True):
     retentions: list[Retention] = []
     worlds: dict[str, WorldOutline] = {}
     regenerated: dict[str, frozenset[str]] = {}
+    implicit_scopes: list[str] = []
+    """The routes that have a `key`, but no `key_scope`."""
 
     @property
     def kept_s(self) -> dict[str, float]:
@@ -81,14 +86,21 @@ class Outline(Struct, frozen=True):
 
 def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
     """Describe these plugins. With `samples`, it runs their map generators."""
-    worlds = {
-        name: WorldOutline(
-            {stored: _outline_map(world, stored) for stored in world.declared.maps},
-            [kind.kind.name for kind in world.kinds if not kind.is_avatar],
-        )
-        for name, world in table.worlds.items()
-    }
-    return Outline(retentions_of(table), worlds, _regenerate(table, samples))
+    routes = [route for route in table.https.values() if route.run.payment]
+    return Outline(
+        retentions=retentions_of(table),
+        worlds={name: outline_world(world) for name, world in table.worlds.items()},
+        regenerated=_regenerate(table, samples),
+        implicit_scopes=[route.key_scope for route in routes if not route.declares_scope],
+    )
+
+
+def outline_world(world: WorldKind) -> WorldOutline:
+    """Describe one world."""
+    return WorldOutline(
+        {stored: _outline_map(world, stored) for stored in world.declared.maps},
+        [kind.kind.name for kind in world.kinds if not kind.is_avatar],
+    )
 
 
 def _outline_map(world: WorldKind, stored: str) -> MapOutline:

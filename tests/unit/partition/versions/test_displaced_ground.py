@@ -60,3 +60,14 @@ def test_a_basement_needs_consent_only_under_built_tiles(tmp_path: Path) -> None
         world.use(house(tmp_path, 2, 20))
     world.use(house(tmp_path, 2, 20), allow_harm=True)
     assert [world.tile("walls", 22, 3, elevation=y) for y in (0, -3)] == [0, 7]
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_map_that_was_edited_while_detached_is_checked_too(tmp_path: Path) -> None:
+    world = TestWorld(house(tmp_path))
+    world.set_tile("walls", 22, 3, 7)
+    world.use([])
+    world.use([Plugin("other", "1")])
+    with pytest.raises(PluginLoadError, match="number of floors changes at 1 stored tile"):
+        world.use(house(tmp_path, 20))
+    world.use(house(tmp_path))

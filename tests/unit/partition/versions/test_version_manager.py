@@ -33,6 +33,7 @@ from partition.objects.schema.masking import MASK, Masking
 from partition.objects.store import Store
 from partition.versions import dry_load, dry_run
 from partition.versions.compatibility.values import GroupValues
+from partition.versions.impact.detached_worlds import detached_worlds
 from partition.versions.planning import PlannedChange, PluginChange
 from partition.versions.plugin_set import read_code
 from partition.versions.version_manager import VersionManager, new_version_manager
@@ -717,3 +718,18 @@ def test_neither_a_reload_nor_a_rollback_abandons_idempotency_keys(world: World,
     assert 'add key_scope="POST /pay"' in world.refused("reload", "pets", with_route("'/new'"))
     world.change("reload", "pets", with_route("'/new', key_scope='/new'"))
     assert world.change("rollback", "pets")["paths"] == ["POST /pay"]
+
+
+@pytest.mark.slow
+def test_the_maps_of_a_detached_world_are_stored_until_it_returns(world: World, tmp_path: Path) -> None:
+    land = (
+        "from connserver.world import Avatar, TileMap, World\n"
+        "land = World(plugin, 'land', TileMap.from_text('...'))\n"
+        "@land.avatar('hero')\nclass Hero(Avatar): pass"
+    )
+    folder = plugin_folder(tmp_path / "pets", "pets", f"{pets(1)}\n{land}\n")
+    world.change("reload", "pets", folder)
+    world.change("detach", "pets")
+    assert list(detached_worlds(world.versions.current.plugin_set.fixed)) == ["land"]
+    world.change("attach", "pets", folder)
+    assert not detached_worlds(world.versions.current.plugin_set.fixed)

@@ -78,12 +78,36 @@ def test_a_route_cannot_move_in_two_steps_but_can_return(is_detached: bool) -> N
     assert pay(world, "POST /pay").status == 204 and world.fields(ann)["gold"] == 5
 
 
+def test_a_route_beside_another_must_say_whether_it_shares_its_keys() -> None:
+    world = TestWorld([shop({"POST /pay": ""})])
+    ann = world.login("ann")
+    pay(world, "POST /pay")
+    with pytest.raises(PluginLoadError, match='same events, add key_scope="POST /pay"'):
+        world.use([shop({"POST /pay": "", "POST /v2/pay": ""})])
+    world.use([shop({"POST /pay": "", "POST /v2/pay": "/pay"})])
+    assert pay(world, "POST /v2/pay").status == 204
+    assert world.fields(ann)["gold"] == 5
+
+
+@pytest.mark.parametrize("is_added", [False, True])
+def test_a_game_with_two_routes_keeps_reloading(is_added: bool) -> None:
+    both = {"POST /pay": "", "POST /bonus": ""}
+    world = TestWorld([shop({"POST /pay": ""} if is_added else both)])
+    ann = world.login("ann")
+    pay(world, "POST /pay")
+    world.use([shop(both)], allow_harm=is_added)
+    world.use([shop({"POST /pay": ""})])
+    world.use([shop(both)])
+    pay(world, "POST /bonus")
+    assert world.fields(ann)["gold"] == 10
+
+
 def test_routes_can_be_added_removed_and_replaced() -> None:
     world = TestWorld([shop({"POST /draft": ""})])
     world.use([shop({"POST /pay": ""})])  # no response is stored yet
     ann = world.login("ann")
     pay(world, "POST /pay")
-    world.use([shop({"POST /pay": "", "POST /other": ""})])
+    world.use([shop({"POST /pay": "", "POST /other": "/other"})])
     world.use([shop({"POST /pay": ""})])
     world.use([shop({"POST /other": "/other"})])
     pay(world, "POST /other")
