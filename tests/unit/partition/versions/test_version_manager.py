@@ -730,6 +730,6 @@ def test_the_maps_of_a_detached_world_are_stored_until_it_returns(world: World, 
     folder = plugin_folder(tmp_path / "pets", "pets", f"{pets(1)}\n{land}\n")
     world.change("reload", "pets", folder)
     world.change("detach", "pets")
-    assert list(detached_worlds(world.versions.current.plugin_set.fixed)) == ["land"]
+    assert list(detached_worlds(world.manager.current.plugin_set.fixed)) == ["land"]
     world.change("attach", "pets", folder)
-    assert not detached_worlds(world.versions.current.plugin_set.fixed)
+    assert not detached_worlds(world.manager.current.plugin_set.fixed)
