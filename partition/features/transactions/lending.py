@@ -20,7 +20,7 @@ from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.recall import Recall
 from partition.kernel.handlers.effects import Outcome
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import Borrow, Loan, Unconverted, WriteBack
+from partition.messages.operations import Borrow, CallObject, Loan, Unconverted, WriteBack
 from partition.objects.schema.conversion import TransientValues, convert
 from partition.objects.schema.kinds import MISFIT_ERRORS, Kind
 from partition.objects.shared_change import SharedChange
@@ -99,13 +99,14 @@ class Lending:
                 self._router.send(address.stored_id, replace(back, to=address))
         elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == back.ticket:
             is_changed = back.edits != {} or loan.unconverted is not None
-            images = self._write(body, back.edits, loan.unconverted) if is_changed else []
+            images = self._write(body, back, loan.unconverted) if is_changed else []
             self._loans.end(body)
             if images:
                 self._commit(images, back.caller, back.method or "plugin reload")
 
-    def _write(self, body: int, edits: Edits, unconverted: Unconverted | None) -> list[Image]:
+    def _write(self, body: int, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Edit the live object, which keeps its baselines, or else the image."""
+        edits = back.edits
         kinds, image = self._dispatcher.plugins.kinds, self._store.image(body)
         if image is None:  # an operator can delete a damaged object
             return []
@@ -125,10 +126,11 @@ class Lending:
             if transaction.is_applied:
                 raise
         transaction.roll_back()
-        return self._write_image(image, edits, unconverted)
+        return self._write_image(image, back, unconverted)
 
-    def _write_image(self, former: Image, edits: Edits, unconverted: Unconverted | None) -> list[Image]:
+    def _write_image(self, former: Image, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Store edits that this group's plugins cannot make, such as those of a field that they lack."""
+        edits = back.edits
         body, kind = former.oid, self._dispatcher.plugins.kinds.of_image(former)
         try:
             image = edited_image(former, edits)
@@ -137,6 +139,10 @@ class Lending:
                 f"{former.kind} {format_oid(body)} has lost its part of a transaction, because it was "
                 "damaged or recovered meanwhile; compare it with `cs-cluster object history`"
             )
+            lost = CallObject(
+                target=back.to.oid, method=back.method, arguments={}, caller=back.caller, continuation=0
+            )
+            self._outcomes.executor.list_lost(lost, "this object has lost its part of the transaction")
             return []
         if image == former and unconverted is None:
             return []

@@ -252,6 +252,7 @@ def test_edits_that_no_longer_fit_are_an_incident():
         store.overwrite(edited_image(store.image(body), {"bag": Edit(pack({}))}))
     (incident,) = world.incidents.values()
     assert "lost its part of a transaction" in incident
+    assert [(row.method, row.object) for row in world.discarded] == [("game.take", bob.oid)]
     assert state(world, bob) == (10, 8, 0) and not store.lent
 
 
