@@ -66,6 +66,7 @@ from partition.context.views import (
 )
 from partition.declared.plugin_table import PluginTable, take_option
 from partition.declared.world_table import StateKind
+from partition.kernel.handlers.ancestry import Descendants, ancestry_of_run
 from partition.kernel.handlers.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.effects import (
@@ -82,7 +83,6 @@ from partition.kernel.handlers.effects import (
     Tell,
     UpdateProfile,
 )
-from partition.kernel.handlers.lineage import Descendants, lineage_of_run
 from partition.kernel.handlers.methods import DurableFunction, Method
 from partition.kernel.handlers.missing_objects import MAX_NAME_CHARS
 from partition.messages.callers import Caller
@@ -602,16 +602,16 @@ class RunContext(Context):
         return reply
 
     def _new_job_id(self, function: DurableFunction, arguments: dict[str, Any]) -> str:
-        if not self.caller.lineage:
+        if not self.caller.ancestry:
             # The hash does not reveal the state of ctx.random, and is unique even if the game has seeded it.
             unique = f"{self.now} {self.me} {len(self.effects)} {self.random.getrandbits(128)}"
             return str(uuid5(NAMESPACE_OID, unique))
         if self._jobs is None:
-            self._jobs = Descendants(lineage_of_run(self))
+            self._jobs = Descendants(ancestry_of_run(self))
         signature = function.signature
         sent = {key: signature.outgoing(key, arguments[key]) for key in filter(signature.takes, arguments)}
         job = self._jobs.of_work(None, function.name, sent)
-        return str(uuid5(NAMESPACE_OID, f"{self.caller.lineage} {job}"))
+        return str(uuid5(NAMESPACE_OID, f"{self.caller.ancestry} {job}"))
 
     def _refuse_entity(self, what: str, alternative: str = "") -> None:
         """Refuse a continuation that waits in memory, which could not follow an entity to another zone."""

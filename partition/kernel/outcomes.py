@@ -24,10 +24,10 @@ from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from partition.kernel.executor import Again, Executor
+from partition.kernel.handlers.ancestry import Descendants
 from partition.kernel.handlers.causes import is_payment
 from partition.kernel.handlers.effects import Background, CallEffect, Outcome
 from partition.kernel.handlers.invocation import Invocation
-from partition.kernel.handlers.lineage import Descendants
 from partition.kernel.signals import Signal
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
@@ -192,10 +192,10 @@ class Outcomes:
     def apply_effects(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Execute the effects that a callback has requested."""
         caller = outcome.caller or caller
-        descendants = Descendants(outcome.lineage) if outcome.lineage else None
+        descendants = Descendants(outcome.ancestry) if outcome.ancestry else None
         for effect in outcome.effects:
             if descendants is not None:
-                caller = replace(caller, lineage=descendants.of_effect(effect))
+                caller = replace(caller, ancestry=descendants.of_effect(effect))
             self._handlers[type(effect)](effect, caller, request)
         # The effects have set or cancelled timers. The history records those changes too, with their cause.
         if self._store.previous_images and self.dispatcher.causes is not None:

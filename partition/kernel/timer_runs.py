@@ -63,7 +63,7 @@ class TimerRuns:
         if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
             if is_payment(caller.action):
                 effect = replace(effect, is_paid=True)
-            self.timers.apply(effect, caller.lineage)
+            self.timers.apply(effect, caller.ancestry)
             for listener in self.was_set.listeners:
                 listener(effect.oid, effect.name)
 
@@ -130,7 +130,7 @@ class TimerRuns:
         work = _DueTimer(timer.oid, self, timer, failures)
         self.timers.remove(timer)  # first, because the history shows it as the handler's change
         self._running = timer
-        invocation.caller = replace(invocation.caller, lineage=timer.identity)
+        invocation.caller = replace(invocation.caller, ancestry=timer.identity)
         if timer.is_paid:
             payment = new_payment(self._turn.now, self.dispatcher.random, is_silent=True)
             invocation.caller = replace(invocation.caller, action=payment)

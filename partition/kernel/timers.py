@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
+from partition.kernel.handlers.ancestry import derive
 from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.handlers.effects import SetTimer
-from partition.kernel.handlers.lineage import derive
 from partition.kernel.scans import Scan, Scans
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.waiting.retries import Retries
@@ -37,7 +37,7 @@ class Timer(Struct, frozen=True):
     """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`.
 
     `in_period`: it repeats, and was due soon after it was set, unlike one with a distant first run.
-    `lineage`: see `partition.kernel.handlers.lineage`. It is 0 if release 0.7.0 may have to read the timer.
+    `ancestry`: see `partition.kernel.handlers.ancestry`. It is 0 if release 0.7.0 may have to read the timer.
     `is_paid`: a payment has set it, so its run is a payment too, which an undo keeps.
     """
 
@@ -49,13 +49,13 @@ class Timer(Struct, frozen=True):
     arguments: Message
     every_s: float = 0.0
     in_period: bool = False
-    lineage: int = 0
+    ancestry: int = 0
     is_paid: bool = False
 
     @property
     def identity(self) -> int:
-        """The lineage of its next run. It must be stored before the timer moves or is postponed."""
-        return self.lineage or derive(self.oid, self.due)
+        """The ancestry of its next run. It must be stored before the timer moves or is postponed."""
+        return self.ancestry or derive(self.oid, self.due)
 
     def first_after(self, time: float) -> float:
         """Return the first time after this one that fits the rhythm of a repeating timer."""
@@ -74,8 +74,8 @@ def _stored(timer: Timer) -> Message:
         stored["in_period"] = True
     if timer.is_paid:
         stored["is_paid"] = True
-    if timer.lineage:
-        stored["lineage"] = timer.lineage
+    if timer.ancestry:
+        stored["ancestry"] = timer.ancestry
     return {**stored, "every_s": timer.every_s} if timer.every_s else stored
 
 
@@ -157,7 +157,7 @@ class Timers:
                 arguments=arguments,
                 every_s=stored.get("every_s", 0.0),
                 in_period="in_period" in stored,
-                lineage=stored.get("lineage", 0),
+                ancestry=stored.get("ancestry", 0),
                 is_paid="is_paid" in stored,
             )
             self._index(timer)
@@ -187,8 +187,8 @@ class Timers:
         self._read_partition(partition_of(target))
         return self._by_target.get(target, {})
 
-    def apply(self, change: SetTimer, lineage: int = 0) -> None:
-        """Set, replace or cancel a timer. Without a `lineage`, it begins one."""
+    def apply(self, change: SetTimer, ancestry: int = 0) -> None:
+        """Set, replace or cancel a timer. Without an `ancestry`, it begins one."""
         former = self._of(change.oid).get(change.name)
         if change.cancel:
             if former:
@@ -204,14 +204,14 @@ class Timers:
         if is_paid and self._dispatcher.level >= FeatureLevel.RESTORES:
             timer = replace(timer, is_paid=True)
         if former and _work_of(former) == _work_of(timer):
-            lineage = former.identity  # a game may set the same timer at each login
+            ancestry = former.identity  # a game may set the same timer at each login
         # IDs alone are not unique: a restored game, or another cluster, assigns them again.
-        self._put(self._with_lineage(timer, lineage or derive(oid, self._objects.turn.now)))
+        self._put(self._with_ancestry(timer, ancestry or derive(oid, self._objects.turn.now)))
 
-    def _with_lineage(self, timer: Timer, lineage: int) -> Timer:
+    def _with_ancestry(self, timer: Timer, ancestry: int) -> Timer:
         if self._dispatcher.level < FeatureLevel.RESTORES:
             return timer  # the previous release could not undo a timer with this field
-        return replace(timer, lineage=lineage)
+        return replace(timer, ancestry=ancestry)
 
     def _put(self, timer: Timer) -> None:
         self._objects.write(timer.oid, TIMER, _stored(timer))
@@ -221,7 +221,7 @@ class Timers:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
         for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
             self._read_partition(partition_of(timer.oid))
-            self._put(self._with_lineage(replace(timer, due=timer.due + seconds), timer.identity))
+            self._put(self._with_ancestry(replace(timer, due=timer.due + seconds), timer.identity))
 
     def of_objects(self, targets: Set[int]) -> list[Timer]:
         """Return the pending timers of these objects."""

@@ -11,7 +11,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
     `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
     see `http_results`. `source` stands in for `user` in the history; see `Interceptor.with_source`.
-    For `lineage`, see `partition.kernel.handlers.lineage`.
+    For `ancestry`, see `partition.kernel.handlers.ancestry`.
     """
 
     user: int
@@ -23,7 +23,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
     http: bool = False
     source: int = 0
     build: int = 0
-    lineage: int = 0
+    ancestry: int = 0
 
     @property
     def sender(self) -> str:

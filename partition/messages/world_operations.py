@@ -38,7 +38,7 @@ class TimerInTransit(Record, omit_defaults=True):
     due: float
     arguments: Fields
     every_s: float = 0.0
-    lineage: int = 0
+    ancestry: int = 0
     is_paid: bool = False
 
 

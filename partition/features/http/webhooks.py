@@ -54,7 +54,7 @@ def slot_of_webhook(scope: str, target: int, key: str) -> Slot:
 
 def caller_of_entry(slot: Slot) -> Caller:
     """Return the caller of a webhook in the ledger. Its jobs keep their IDs when a restore repeats it."""
-    return replace(WEBHOOK_CALLER, lineage=slot.key)
+    return replace(WEBHOOK_CALLER, ancestry=slot.key)
 
 
 class Webhooks:

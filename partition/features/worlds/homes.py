@@ -167,7 +167,7 @@ class Homes:
                     due=t.due,
                     arguments=t.arguments,
                     every_s=t.every_s,
-                    lineage=t.identity,
+                    ancestry=t.identity,
                     is_paid=t.is_paid,
                 )
                 for t in self._timers.take(body)
@@ -291,7 +291,7 @@ class Homes:
                     every_s=timer.every_s,
                     is_paid=timer.is_paid,
                 ),
-                timer.lineage,
+                timer.ancestry,
             )
         if handover.zone:
             if handover.user:

@@ -30,6 +30,7 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
+from partition.kernel.handlers.ancestry import ancestry_of_run
 from partition.kernel.handlers.blocked import MustBorrow
 from partition.kernel.handlers.borrowing import cannot_borrow, with_objects
 from partition.kernel.handlers.causes import Causes, is_payment, new_payment
@@ -39,7 +40,6 @@ from partition.kernel.handlers.handler_context import HandlerContext, NewContext
 from partition.kernel.handlers.hang_guard import HangGuard
 from partition.kernel.handlers.incidents import Incidents
 from partition.kernel.handlers.invocation import Invocation
-from partition.kernel.handlers.lineage import lineage_of_run
 from partition.kernel.handlers.methods import Method, MethodTable
 from partition.kernel.handlers.payments import mark_payment
 from partition.kernel.handlers.policies import TIMER
@@ -314,8 +314,8 @@ class BaseDispatcher(ABC):
             outcome.result, outcome.error, outcome.deferred = context.read_return_value(value)
         demand = None
         if effects:
-            if caller.lineage:
-                outcome.lineage = lineage_of_run(context)
+            if caller.ancestry:
+                outcome.ancestry = ancestry_of_run(context)
             if self.memory is not None:
                 demand = memory_demand(effects, self._is_new_timer)
             if len(effects) > 1:

@@ -419,7 +419,7 @@ class Outcome(Struct):
     * `is_restarted`: the callback has not run yet; its only effect is the call that runs it as a transaction.
     * `keeps_timers`: the timers of the objects that it deletes are not cancelled.
     * `was_cpu_bound`: it has spent its time limit computing.
-    * `lineage`: that of this run; see `partition.kernel.handlers.lineage`.
+    * `ancestry`: that of this run; see `partition.kernel.handlers.ancestry`.
     """
 
     effects: list[CallEffect] = field(default_factory=list)
@@ -439,7 +439,7 @@ class Outcome(Struct):
     is_restarted: bool = False
     keeps_timers: bool = False
     was_cpu_bound: bool = False
-    lineage: int = 0
+    ancestry: int = 0
 
     @property
     def is_skipped(self) -> bool:

@@ -1,13 +1,13 @@
 """Gives the work that follows from a timer the same identity when a restore runs that timer again.
 
-A *lineage* is a 64-bit hash. A timer gets a new one when it is set. Each run of a handler derives its own
+An *ancestry* is a 64-bit hash. A timer gets a new one when it is set. Each run of a handler derives its own
 from that of its `Caller`, and passes a further one to each of its calls, timers and jobs. A job's ID follows
-from that. A webhook in the ledger has the lineage of its key. Other work has 0, and its jobs get random IDs.
+from that. A webhook in the ledger has the ancestry of its key. Other work has 0, and its jobs get random IDs.
 
 A restored game can take another course. Work is therefore identified by its target, method and arguments,
 and not by its position: a prize for another winner is another job, and one more call shifts no others.
 
-Stored timers and calls have lineages, so a change of these hashes would change the IDs of their jobs.
+Stored timers and calls have ancestries, so a change of these hashes would change the IDs of their jobs.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ from partition.kernel.handlers.handler_context import HandlerContext
 
 
 def derive(*parts: object) -> int:
-    """Return the lineage that these plain values identify."""
+    """Return the ancestry that these plain values identify."""
     return int.from_bytes(blake2b(pack_record(list(parts)), digest_size=8).digest(), "big")
 
 
-def lineage_of_run(context: HandlerContext) -> int:
+def ancestry_of_run(context: HandlerContext) -> int:
     """Tell apart the handlers that share a caller: a call and its `then`, or the runs of a `ctx.each`."""
     me = context.targets[0].oid if context.targets else 0
-    return derive(context.caller.lineage, me, context.method.name)
+    return derive(context.caller.ancestry, me, context.method.name)
 
 
 class Descendants:
-    """Derives the lineages of the work that one run starts. Equal pieces of work are numbered."""
+    """Derives the ancestries of the work that one run starts. Equal pieces of work are numbered."""
 
-    def __init__(self, lineage: int) -> None:
-        self._lineage = lineage
+    def __init__(self, ancestry: int) -> None:
+        self._ancestry = ancestry
         self._counts: Counter[int] = Counter()
 
     def of_work(self, target: object, method: str, arguments: Mapping[str, Any]) -> int:
-        """Return the lineage of the next piece of work."""
-        work = derive(self._lineage, target, method, sorted(arguments.items()))
+        """Return the ancestry of the next piece of work."""
+        work = derive(self._ancestry, target, method, sorted(arguments.items()))
         self._counts[work] += 1
         return derive(work, self._counts[work])
 
