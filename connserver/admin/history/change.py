@@ -87,6 +87,20 @@ def fields_of(image: Image | None) -> dict[str, Any] | None:
         return {}
 
 
+def is_same_call(first: Fields | None, second: Fields | None) -> bool:
+    """Whether two timers exist and make the same call, whenever they were set and are due."""
+    return (
+        first is not None and second is not None and is_same_timer({**first, "due": 0}, {**second, "due": 0})
+    )
+
+
+def is_same_timer(first: Fields | None, second: Fields | None) -> bool:
+    """Whether two states of a timer are equal, apart from the IDs that its jobs would get."""
+    if first is None or second is None:
+        return first is second
+    return {**first, "ancestry": 0} == {**second, "ancestry": 0}
+
+
 def timer_of(change: Change) -> dict[str, Any]:
     """Return the fields of the timer that was changed; empty if the object is not a timer."""
     if change.kind != TIMER or is_erased(change.before) or is_erased(change.after):

@@ -18,7 +18,7 @@ from uuid import UUID
 from msgpack import packb
 
 from connserver.admin.client import Admin
-from connserver.admin.history.change import Change, Fields, fields_of, timer_of, title
+from connserver.admin.history.change import Change, Fields, fields_of, is_same_call, timer_of, title
 from connserver.admin.history.entities import EntityHistory
 from connserver.admin.history.lineage import Row
 from connserver.admin.history.reading import HistoryReader
@@ -291,7 +291,7 @@ class AreaEntities:
         former = {} if entity.then is None else self._timers_then(entity)
         for name in sorted(pending.keys() | former.keys()):
             now, then = pending.get(name), former.get(name)
-            if now is None or then is None or {**now, "due": 0} != {**then, "due": 0}:
+            if not is_same_call(now, then):
                 image = entity.history.timer_image(Image(entity.history.oid, TIMER, 1, packb(now or then)))
                 assert image is not None
                 volatile = None if now is None else ()

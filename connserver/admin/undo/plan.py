@@ -16,7 +16,16 @@ from uuid import UUID
 
 from msgpack import packb
 
-from connserver.admin.history.change import CLEANUP_HANDLERS, Change, Fields, fields_of, timer_of, title
+from connserver.admin.history.change import (
+    CLEANUP_HANDLERS,
+    Change,
+    Fields,
+    fields_of,
+    is_same_call,
+    is_same_timer,
+    timer_of,
+    title,
+)
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.entities import is_avatar_state, is_entity_state
 from connserver.admin.undo.ordering import newest_first
@@ -399,7 +408,7 @@ class _Planner:
 
     @staticmethod
     def _reverse_timer(row: Change, timer: _Tracked) -> None:
-        if timer.state != fields_of(row.after):
+        if not is_same_timer(timer.state, fields_of(row.after)):
             raise Conflict("has fired or was rescheduled")
         timer.state = fields_of(row.before)
 
@@ -593,7 +602,7 @@ class _Planner:
             oid
             for first in timers.keys() & self._timers_run
             for last, cancelled in timers.items()
-            if first != last and _is_same_call(timers[first].state, cancelled.present)
+            if first != last and is_same_call(timers[first].state, cancelled.present)
             for oid in (first, last)
         }
 
@@ -606,10 +615,6 @@ def transient_notes(declarations: Declarations, kinds: Collection[str]) -> list[
         for name, kind in sorted(declarations.kinds.items())
         if name in kinds and kind.transients
     ]
-
-
-def _is_same_call(first: Fields | None, second: Fields | None) -> bool:
-    return first is not None and second is not None and {**first, "due": 0} == {**second, "due": 0}
 
 
 def _removed_erased_data(row: Change) -> bool:
