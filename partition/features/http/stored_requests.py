@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from typing import Any, Final
 from urllib.parse import quote
 
-from connserver.plugin.secrets import secret, secrets_in_use
+from connserver.plugin.secrets import SecretUnavailable, secret, secrets_in_use
 from partition.features.http.bad_input import TrackedRequest
 from partition.features.ledger.entries import Webhook
 
@@ -20,14 +22,42 @@ _is_private_header: Final = re.compile(r"auth|cookie|token|secret|pass|api.?key|
 
 @dataclass(frozen=True, slots=True)
 class _Spelling:
-    """A way in which a request can contain a secret, and what stands in for it in the ledger."""
+    """The `pattern` of a secret in one encoding, what stands in for it, and the `value` for a replay."""
 
-    value: str
+    pattern: str
     placeholder: str
+    value: str
 
 
+@lru_cache
 def _spellings(name: str, value: str) -> list[_Spelling]:
-    return [_Spelling(value, f"{MARK}{name}{MARK}"), _Spelling(quote(value, safe=""), f"{MARK}%{name}{MARK}")]
+    """Encoders differ in which characters they escape, so the patterns allow it for each one."""
+    return [
+        _Spelling(re.escape(value), f"{MARK}{name}{MARK}", value),
+        _Spelling("".join(map(_in_url, value)), f"{MARK}%{name}{MARK}", quote(_encode(value), safe="")),
+        _Spelling("".join(map(_in_json, value)), f'{MARK}"{name}{MARK}', json.dumps(value)[1:-1]),
+    ]
+
+
+def _in_url(character: str) -> str:
+    escaped = "".join(f"%{byte:02x}" for byte in _encode(character))
+    return _any_of(character, character.replace(" ", "+"), escaped)
+
+
+def _in_json(character: str) -> str:
+    short = json.dumps(character)[1:-1].replace("/", r"\/")
+    return _any_of(character, short, rf"\u{ord(character):04x}")
+
+
+def _any_of(character: str, short: str, hexadecimal: str) -> str:
+    if character.isascii() and character.isalnum():
+        return character
+    # The group is atomic, because equal alternatives would make a near match take exponential time.
+    return f"(?>(?i:{re.escape(hexadecimal)})|{re.escape(short)}|{re.escape(character)})"
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
 
 
 def stored_form(request: TrackedRequest, scope: str) -> Webhook:
@@ -41,7 +71,7 @@ def stored_form(request: TrackedRequest, scope: str) -> Webhook:
             continue
         before = target, body, headers
         for each in _spellings(name, value):
-            target, body, headers = _replaced(target, body, headers, each.value, each.placeholder)
+            target, body, headers = _replaced(target, body, headers, each.pattern, each.placeholder)
         if (target, body, headers) != before:
             names.append(name)
     headers = {name: text for name, text in headers.items() if MARK in text or not _is_private_header(name)}
@@ -55,7 +85,7 @@ def with_request(function: Callable[..., Any], webhook: Webhook) -> Callable[...
     def run(*arguments: Any) -> Any:
         target, body, headers = webhook.target, webhook.body, webhook.headers
         for name in webhook.secrets:
-            for each in _spellings(name, secret(name)):
+            for each in _spellings(name, _present_value(name)):
                 target, body, headers = _replaced(target, body, headers, each.placeholder, each.value)
         request = TrackedRequest(webhook.method, target, headers, body, is_replay=True)
         request.verified.update(webhook.verified)
@@ -64,10 +94,16 @@ def with_request(function: Callable[..., Any], webhook: Webhook) -> Callable[...
     return run
 
 
+def _present_value(name: str) -> str:
+    try:
+        return secret(name)
+    except SecretUnavailable:  # a handler that needs it fails when it reads it
+        return ""
+
+
 def _replaced(
-    target: str, body: bytes, headers: dict[str, str], old: str, new: str
+    target: str, body: bytes, headers: dict[str, str], pattern: str, new: str
 ) -> tuple[str, bytes, dict[str, str]]:
-    headers = {name: text.replace(old, new) for name, text in headers.items()}
-    old_bytes = old.encode(errors="surrogateescape")
-    new_bytes = new.encode(errors="surrogateescape")
-    return target.replace(old, new), body.replace(old_bytes, new_bytes), headers
+    substitute = partial(re.compile(pattern).sub, lambda match: new)
+    headers = {name: substitute(text) for name, text in headers.items()}
+    return substitute(target), _encode(substitute(body.decode(errors="surrogateescape"))), headers

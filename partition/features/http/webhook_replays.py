@@ -7,7 +7,8 @@ are where a game rejects old signatures.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from contextlib import suppress
+from typing import Any, Final
 
 from connserver.errors import ClientError
 from connserver.protocol.records import replace
@@ -61,21 +62,29 @@ class WebhookReplays:
 
     def _readdress(self, oid: int, entry: Entry, webhook: Webhook, route: HttpRoute) -> None:
         """Ask `key` and `on` about a request that they have rejected, because new code may accept it."""
-        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
-        selection = select(self._core, choose)
+        selection = self._select(route, webhook)
         name = selection.get("name", "")
         target = target_of(self._core.plugins, route, name) if name else 0
         slot = slot_of_webhook(webhook.scope, target, selection["key"])
         successor = replace(entry, target=target, name=name, reference=selection["key"])
         self._core.ledger.move(oid, entry, slot, successor)
 
+    def _select(self, route: HttpRoute, webhook: Webhook) -> dict[str, Any]:
+        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
+        return select(self._core, choose)
+
     def slot_for_user(self, oid: int, entry: Entry, webhook: Webhook, user: int) -> Slot:
         """Return the slot that a request would have if it named this user. ValueError if it cannot."""
-        cls = self._route_of(entry, webhook).run.signature.me
+        route = self._route_of(entry, webhook)
+        cls = route.run.signature.me
         if cls is None or not issubclass(self._core.plugins.kind_of_user().cls, cls):
             raise ValueError(f"the handler of {entry.source} does not run on a player; {RETRY}")
         if not entry.reference:
             raise ValueError(f"the `key` function has failed on this request; correct it, and {RETRY}")
+        if not entry.target:
+            with suppress(ClientError):
+                name = self._select(route, webhook).get("name")
+                raise ValueError(f"`on` now finds {name}, whom a later attempt may have credited; {RETRY}")
         if user != entry.target and self._answers.find(entry.slot(oid)) is not None:
             raise ValueError(f"a part of this payment has reached {entry.name}; {RETRY}")
         return slot_of_webhook(webhook.scope, user, entry.reference)

@@ -17,6 +17,7 @@ from partition.features.core import Core
 from partition.features.http.answers import EMPTY_ANSWER, slot_of_request
 from partition.features.http.bad_input import TrackedRequest
 from partition.features.http.stored_requests import stored_form
+from partition.features.ledger.blanking import ERASED
 from partition.features.ledger.entries import DETAILS_RETENTION_S, Details, Entry, Slot, slot_of
 from partition.features.ledger.ledger import failed
 from partition.kernel.executor import NOT_RUN
@@ -108,6 +109,8 @@ class Webhooks:
             return
         if entry.is_unproven:
             self._ledger.delete(oid)
+        elif entry.is_anonymous:  # the reason can name the player
+            self._ledger.fail(oid, entry, ERASED)
         else:
             self._ledger.fail(oid, entry, Refusal.of(error) or NOT_RUN)
 

@@ -71,9 +71,12 @@ class Applying:
     def _apply(self, oid: int, entry: Entry, details: Details) -> None:
         if entry.type == "erasure":
             self._erase(oid, entry)
-        elif self._sessions.erasures.is_erasing(entry.target):
+            return
+        if self._sessions.erasures.is_erasing(entry.target):
             return  # the entry is about the next player with this name
-        elif details.webhook is not None:
+        if entry.is_payment and entry.is_about_user and entry.target not in self._core.store:
+            self._prepare_buyer(entry)
+        if details.webhook is not None:
             self._webhooks.replay(oid, entry, details.webhook, lambda run: self._attempt(oid, run))
         elif details.method:
             self._call(oid, entry, details)
@@ -113,6 +116,12 @@ class Applying:
         name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
         self._ledger.put(oid, replace(entry, state="running"))
         core.outcomes.apply(outcome, SYSTEM_CALLER, PendingRequest.of_call(oid))
+
+    def _prepare_buyer(self, payment: Entry) -> None:
+        """Create a missing user if a later decision would, or a refund could apply without its payment."""
+        for _, later in self._ledger.entries_of(payment.target):
+            if later.state == "pending" and not later.is_payment and later.details().method:
+                self._prepare_user(later)
 
     def _prepare_user(self, decision: Entry) -> bool:
         """Make a decision's user exist, unless the game has deleted that user, and return whether so."""

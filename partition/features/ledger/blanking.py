@@ -13,7 +13,6 @@ from connserver.protocol.records import replace
 from partition.features.ledger.entries import (
     DETAILS_RETENTION_S,
     EXPIRING,
-    KINDS,
     OPEN,
     PSEUDONYM_RETENTION_S,
     Entry,
@@ -54,7 +53,7 @@ class Blanking:
     def blank_user(self, user: int) -> None:
         """Blank the entries of a user whose object an erasure has deleted."""
         _, erasure = self._erasure_of(user)
-        for oid, entry in self._entries_of(user):
+        for oid, entry in self._ledger.entries_of(user):
             if entry.type == "erasure" or (erasure is not None and _follows_in_replay(entry, erasure)):
                 continue
             if entry.is_payment:
@@ -75,7 +74,7 @@ class Blanking:
     def _on_deleted(self, target: int) -> None:
         if local_of(target) < FIRST_NAMED_LOCAL:
             return
-        for oid, entry in self._entries_of(target):
+        for oid, entry in self._ledger.entries_of(target):
             if entry.is_payment or entry.type in ("erasure", "role") or entry.state == "pending":
                 continue
             if entry.is_about_user:
@@ -90,11 +89,6 @@ class Blanking:
         expires = self._outcomes.now + DETAILS_RETENTION_S
         self._ledger.put(oid, Entry(key=decision.key, at=at, type="access", state="erased", expires=expires))
 
-    def _entries_of(self, target: int) -> list[tuple[int, Entry]]:
-        oids = (oid for kind in KINDS for oid in self._store.ids_in(kind, partition_of(target)))
-        entries = entries_in(map(self._store.image, oids))
-        return [(oid, entry) for oid, entry in entries if entry.target == target]
-
 
 def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
     """Whether an entry belongs to a player who took the login name after an erasure that is repeated."""
@@ -103,6 +97,8 @@ def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
 
 
 def _without_request(payment: Entry) -> Entry:
+    if payment.state == "applied" and not payment.is_webhook:
+        payment = replace(payment, reference="")  # a store's ID leads to the buyer, and can be the receipt
     return replace(payment, packed=b"", response=b"", error=payment.error and ERASED)
 
 

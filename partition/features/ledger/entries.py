@@ -117,6 +117,11 @@ class Entry(Record, kw_only=True, omit_defaults=True):
         return self.type in ("payment", "refund")
 
     @property
+    def is_webhook(self) -> bool:
+        """Whether it has arrived as an HTTP request."""
+        return self.source.startswith("/")
+
+    @property
     def is_about_user(self) -> bool:
         """Whether `name` is a login name."""
         return self.target == named_id(USER, self.name)
@@ -168,7 +173,7 @@ def may_have_webhooks(store: Store) -> bool:
     images = [image for kind in KINDS for image in store.samples(kind, EXAMINED_ENTRIES)]
     if len(images) >= EXAMINED_ENTRIES:
         return True
-    return any(entry.source.startswith("/") for _, entry in entries_in(images))
+    return any(entry.is_webhook for _, entry in entries_in(images))
 
 
 def entries_in(images: Iterable[Image | None]) -> Iterator[tuple[int, Entry]]:

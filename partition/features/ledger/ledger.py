@@ -14,6 +14,7 @@ from connserver.telemetry.lines import scrub
 from partition.features.ledger.entries import (
     DETAILS_RETENTION_S,
     EXPIRING,
+    KINDS,
     OPEN,
     Entry,
     Slot,
@@ -89,6 +90,12 @@ class Ledger:
         free = next((oid for oid in entry_ids(slot) if oid not in self._store), 0)
         # Filling a slot takes eight deliberate hash collisions, which must not overwrite anything.
         return free or self._objects.allocate(partition_of(slot.first)), None
+
+    def entries_of(self, target: int) -> list[tuple[int, Entry]]:
+        """Return the entries that concern an object, with their ids."""
+        oids = (oid for kind in KINDS for oid in self._store.ids_in(kind, partition_of(target)))
+        entries = entries_in(map(self._store.image, oids))
+        return [(oid, entry) for oid, entry in entries if entry.target == target]
 
     def put(self, oid: int, entry: Entry) -> None:
         """Create or replace an entry."""

@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 
 from msgspec import Struct, field
 
+from connserver.cluster.admin_api.ledger import EntryType
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.limits import CALLBACK_SENDS_BYTES
-from connserver.plugin.context import FactType
 from connserver.protocol.model import Message, Value, pack
 from partition.messages.callers import Caller
 from partition.messages.launches import Launch
@@ -152,7 +152,7 @@ class RecordFact(Struct, frozen=True, kw_only=True):
     Without a `method`, a restore can only list it. For `source`, see `Entry`.
     """
 
-    type: FactType
+    type: EntryType
     key: str
     partition: int
     target: int

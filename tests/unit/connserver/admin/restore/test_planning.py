@@ -32,7 +32,8 @@ def test_the_closer_of_the_local_and_the_remote_moment_is_used(
 ) -> None:
     def place_of(clock: str, cluster_id: str = "") -> str:
         selection = Selection(at=f"2023-11-15T{clock}:00Z", cluster_id=cluster_id)
-        return Path(source.fetch_own(selection, config, ID, tmp_path / "file", Mock()).location).name
+        found = source.fetch_own(selection, config, ID, tmp_path / "file", Mock(), needs_ledger=False)
+        return Path(found.location).name
 
     for place, hours in {"local": (2, 6), "remote": (1, 2, 4)}.items():
         (tmp_path / place).mkdir()
@@ -47,7 +48,9 @@ def test_the_closer_of_the_local_and_the_remote_moment_is_used(
     with pytest.raises(ClusterError, match="no game data with the ID ffffffff"):
         place_of("06:00", "ffffffff")
     with pytest.raises(ClusterError) as refusal:
-        source.fetch_own(Selection(before="update"), config, ID, tmp_path / "file", Mock())
+        source.fetch_own(
+            Selection(before="update"), config, ID, tmp_path / "file", Mock(), needs_ledger=False
+        )
     assert str(refusal.value).count("no update is marked") == 1
 
 
@@ -66,9 +69,9 @@ def test_the_saved_and_the_restored_data_must_fit_together(
     config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(planning.shutil, "disk_usage", lambda _: Mock(free=planning.SPARE_BYTES + 100))
-    planning._require_space(config, Contents(1, 50, {}, ()), planning._Present(1, 100))
+    planning._require_space(config, Contents(1, 50, {}, (), []), planning._Present(1, 100))
     with pytest.raises(ClusterError, match="free some space"):
-        planning._require_space(config, Contents(1, 51, {}, ()), planning._Present(1, 100))
+        planning._require_space(config, Contents(1, 51, {}, (), []), planning._Present(1, 100))
 
 
 def test_a_copy_does_not_take_productions_service_for_its_own(

@@ -33,7 +33,7 @@ def access(world: TestWorld) -> dict[str, list]:
 def reset(game: Game) -> str:
     cluster = game.world._cluster
     name = named_id("account-name", "annika")
-    arguments = {"oid": format_oid(name), "method": f"game.account.{RESET_PASSWORD}"}
+    arguments = {"oid": format_oid(name), "method": f"game.account.{RESET_PASSWORD}", "fields": {}}
     result = operate(cluster.groups[cluster.group_of(name)], CallMethod.command.name, arguments, cluster.now)
     cluster.settle()
     return result["password"]

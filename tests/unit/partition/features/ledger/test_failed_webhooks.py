@@ -61,6 +61,8 @@ def test_new_code_finds_the_player_of_a_rejected_request(provider_is_first: bool
     shop.player_field = "buyer"
     if provider_is_first:
         shop.pay("p1", None, buyer="bob")
+    with pytest.raises(ValueError, match="now finds bob"):
+        shop.on_parked(AssignPayment, user="annabel")
     shop.on_parked(RetryCall)
     assert shop.orders("bob") == ["p1"] and not shop.world.parked
 
@@ -113,6 +115,22 @@ def test_secrets_are_not_stored_but_a_replay_has_them() -> None:
     assert shop.orders() == ["p1"]
 
 
+@pytest.mark.parametrize(
+    ("in_url", "in_json"),
+    [("sesame/%2B%20%C3%A9", r"sesame\/+ \u00e9"), ("sesame%2f%2b+%c3%a9", r"sesame/\u002B é")],
+)
+def test_secrets_are_found_in_any_encoding(in_url: str, in_json: str) -> None:
+    shop = Shop()
+    token = shop.world.secrets["PAY"] = "sesame/+ é"
+    backup = shop.world.backup()
+    body = f'{{"id": "p1", "player": "annabel", "token": "{in_json}"}}'
+    shop.world.http("POST", f"/token?token={in_url}", body=body, headers={"Authorization": token})
+    assert "sesame" not in shop.stored()
+    shop.world.secrets["PAY"] = 'a "new" & other one'
+    shop.world.restore(backup)
+    assert shop.orders() == ["p1"]
+
+
 def test_an_erasure_leaves_only_the_keys() -> None:
     shop = Shop()
     shop.pay("p1", email="ann@example.com")
@@ -122,6 +140,7 @@ def test_an_erasure_leaves_only_the_keys() -> None:
     shop.world.login("email")
     for name in ("annabel", "email"):
         shop.on_user(EraseUser, name)
+    assert shop.pay("p3", product="new") == 404
     assert "ann" not in shop.stored() and "bob@example.com" in shop.stored()
     assert [row.arguments for row in shop.world.parked] == ["key='p3'"]
     shop.world.login("annabel")

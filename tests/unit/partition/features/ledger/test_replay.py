@@ -84,6 +84,17 @@ def test_what_cannot_be_applied_is_listed() -> None:
     assert listed == [("annabel", "/pay"), ("annabel", "game.redeem"), ("cleo", "game.pay")]
 
 
+def test_a_player_whom_the_replay_creates_gets_all_payments() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    shop.world.login("cleo")
+    shop.pay("payment", "cleo")
+    ban(shop, "cleo")
+    shop.pay("refund", "cleo")
+    shop.world.restore(backup)
+    assert shop.orders("cleo") == ["payment", "refund"]
+
+
 def test_bans_roles_and_kicks_apply_again() -> None:
     shop = Shop()
     ban(shop, "bob")
