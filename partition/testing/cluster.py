@@ -720,6 +720,7 @@ class Cluster:
         images = [image for image in stored.values() if image.data is not None]
         for number in backup.groups:
             self._replace(number, [image for image in images if backup.groups.of(image.oid) == number])
+            self.groups[number].gateway_lost(backup.gateway, self.now)
         self._resend()
         self.settle()
 

@@ -58,6 +58,14 @@ def test_every_group_keeps_players_out_until_the_end() -> None:
     assert login(shop, other.user) == "ok"
 
 
+def test_the_sessions_of_a_backup_end() -> None:
+    shop = Shop()
+    shop.world.restore(shop.world.backup())
+    shop.world.advance(3_600)
+    shop.cluster.resume(shop.ann)
+    assert shop.ann.resume_error["error"] == "session_expired"
+
+
 def test_a_webhooks_job_keeps_its_id() -> None:
     shop = Shop()
     backup = shop.world.backup()
