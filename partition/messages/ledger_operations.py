@@ -10,6 +10,8 @@ class PlaceEntry(Operation, tag="ledger.place"):
 
     first: int
     entry: bytes
+    is_assigned: bool = False
+    """Whether an operator has chosen its player."""
 
 
 class ApplyEntry(Operation, tag="ledger.apply"):

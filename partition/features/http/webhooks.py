@@ -85,7 +85,7 @@ class Webhooks:
         """Store a request whose next step may run on another worker."""
         oid, entry = self._entry_of(request)
         if entry is not None:
-            self._ledger.put(oid, replace(entry, state="running"))
+            self._ledger.put(oid, replace(entry, state="running", has_begun=True))
 
     def succeeded(self, request: PendingRequest, response: bytes) -> bool:
         """Record a request that has succeeded. Returns False if it does not belong into the ledger."""

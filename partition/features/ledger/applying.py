@@ -175,5 +175,5 @@ class Applying:
         if slot.key == entry.key:
             self._ledger.put(oid, successor)
         else:
-            self._ledger.move(oid, entry, slot, successor)
+            self._ledger.move(oid, entry, slot, successor, is_assigned=True)
         return successor

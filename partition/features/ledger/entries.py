@@ -94,6 +94,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     * `response`: the packed answer for a webhook's duplicates, unless that is empty.
     * `successor`: the key of the entry that has taken over from a `moved` one.
     * `is_unproven`: a webhook without a signature has yet to succeed, so anybody may have sent it.
+    * `has_begun`: this game data may have the first steps of a webhook that has not been applied.
     """
 
     key: int = field(name="k")
@@ -110,6 +111,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     error: Refusal | None = field(name="e", default=None)
     successor: int = field(name="m", default=0)
     is_unproven: bool = field(name="u", default=False)
+    has_begun: bool = field(name="g", default=False)
 
     @property
     def is_payment(self) -> bool:

@@ -112,7 +112,7 @@ class Ledger:
 
     def succeed(self, oid: int, entry: Entry) -> None:
         """Store that an entry has taken effect."""
-        entry = replace(entry, state="applied", error=None, is_unproven=False)
+        entry = replace(entry, state="applied", error=None, is_unproven=False, has_begun=False)
         if entry.is_payment:
             entry = replace(entry, expires=self._objects.turn.now + DETAILS_RETENTION_S)
         self.put(oid, entry)
@@ -121,18 +121,24 @@ class Ledger:
         """List an entry for the operator."""
         self.put(oid, failed(entry, error))
 
-    def move(self, oid: int, entry: Entry, slot: Slot, successor: Entry) -> None:
+    def move(
+        self, oid: int, entry: Entry, slot: Slot, successor: Entry, *, is_assigned: bool = False
+    ) -> None:
         """Have a payment applied under another key, unless that has happened. Its own key stays used."""
         self.put(oid, replace(entry, state="moved", error=None, successor=slot.key))
-        self.place(slot, replace(successor, state="pending", error=None))
+        successor = replace(successor, state="pending", error=None, has_begun=False)
+        self.place(slot, successor, is_assigned=is_assigned)
 
-    def place(self, slot: Slot, entry: Entry) -> None:
+    def place(self, slot: Slot, entry: Entry, *, is_assigned: bool = False) -> None:
         """Add a payment in any group."""
-        self._router.send(slot.first, PlaceEntry(slot.first, pack_record(replace(entry, key=slot.key))))
+        packed = pack_record(replace(entry, key=slot.key))
+        self._router.send(slot.first, PlaceEntry(slot.first, packed, is_assigned))
 
     def _on_placed(self, placed: PlaceEntry) -> None:
         entry: Entry = read_entry(placed.entry)
         oid, former = self.find(Slot(placed.first, entry.key))
+        if former is not None and former.state == "moved" and not placed.is_assigned:
+            return  # its provider has sent it again, and an operator has given that copy to another player
         # An operator's request replaces an attempt without effect. A provider's retry changes nothing.
         has_no_effect = former is not None and former.state in ("failed", "dismissed", "moved")
         if former is None or (has_no_effect and entry.state == "pending"):

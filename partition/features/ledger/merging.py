@@ -105,18 +105,33 @@ class Merge:
             return
         newest = min(later, key=_precedence)
         best_known = min(known, key=_precedence, default=None)
+        if best_known is not None and best_known.entry.state == "moved":
+            self._await_move(known, later)
+            return
+        has_begun = best_known is not None and best_known.entry.has_begun
         if best_known is not None and best_known.entry.state in ("applied", "running"):
             # The backup has its effects, or the calls that complete them.
             oid, holder = best_known
             if not newest.entry.is_unproven:
                 holder = replace(holder, is_unproven=False)
+        elif best_known is not None and has_begun and best_known.entry.key != newest.entry.key:
+            # It was given to another player in data that lacked its first steps, which would run twice.
+            oid = best_known.oid
+            holder = replace(best_known.entry, state="pending", error=None)
         else:
             oid = newest.oid
-            holder = self._without_effects(newest.entry)
+            holder = replace(self._without_effects(newest.entry), has_begun=has_begun)
         self._put(oid, holder)
         for other_oid, other in (*known, *later):
             if other.key != holder.key:
                 self._put(other_oid, replace(other, state="moved", successor=holder.key, error=None))
+
+    def _await_move(self, known: list[_Stored], later: list[_Stored]) -> None:
+        """Leave a payment to the backup's call that is taking it to another key. Later keys stay used."""
+        successors = {entry.successor for _, entry in known}
+        for oid, entry in later:
+            if entry.key not in self._entries and entry.key not in successors:
+                self._put(oid, replace(entry, state="moved", successor=known[0].entry.key, error=None))
 
     def _without_effects(self, payment: Entry) -> Entry:
         """Return a payment's entry for game data in which it has not begun."""

@@ -1,0 +1,46 @@
+"""A payment that was given to another player counts once, across restores and new code."""
+
+import pytest
+
+from connserver.cluster.admin_api.ledger import AssignPayment
+from connserver.cluster.admin_api.objects import RetryCall
+from connserver.protocol.ids import even_groups
+from partition.features.ledger.entries import Entry, entries_in
+from partition.features.ledger.merging import Merge
+from tests.unit.partition.features.ledger.game import Shop
+
+
+def test_a_payment_stays_with_the_player_who_has_a_part_of_it_in_the_backup() -> None:
+    shop = Shop()
+    before = shop.world.backup()
+    shop.is_till_open = False
+    shop.pay("p1", till=True)
+    half_delivered = shop.world.backup()
+    shop.is_till_open = True
+    shop.world.restore(before)
+    shop.on_parked(AssignPayment, user="bob")
+    shop.world.restore(half_delivered)
+    assert (shop.orders(), shop.orders("bob"), shop.world.parked) == (["p1"], [], [])
+    assert [till["orders"] for till in shop.world.all("till").values()] == [["p1"]]
+
+
+@pytest.mark.parametrize("was_moved_again", [False, True])
+def test_only_the_backups_call_continues_a_move_that_is_in_flight(was_moved_again: bool) -> None:
+    backup = [Entry(key=1, at=1, state="moved", successor=2).image(16)]
+    later = [*backup]
+    if was_moved_again:
+        later += [Entry(key=2, at=1, state="moved", successor=3).image(32), Entry(key=3, at=1).image(48)]
+    changes = Merge(backup, later, []).changes(even_groups(1))
+    states = {entry.key: entry.state for _, entry in entries_in(changes)}
+    assert states == ({3: "moved"} if was_moved_again else {})
+
+
+def test_the_retry_of_a_rejected_request_does_not_take_back_an_assignment() -> None:
+    shop = Shop()
+    shop.pay("p1", None, buyer="ghost")
+    shop.player_field = "buyer"
+    shop.pay("p1", None, buyer="ghost")
+    shop.on_parked(AssignPayment, [row.user for row in shop.world.parked].index("ghost"), user="bob")
+    shop.world.login("ghost")
+    shop.on_parked(RetryCall)
+    assert (shop.orders("bob"), shop.orders("ghost"), shop.world.parked) == (["p1"], [], [])
