@@ -11,7 +11,7 @@ It becomes the player's conduct again if the login name returns.
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import ceil, inf
+from math import ceil, inf, nextafter
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result
@@ -185,9 +185,12 @@ class Penalties(Part):
         if spare and spare in ctx.roles_of(me):
             raise Refused("is_moderator", f"{me.named} is a {spare}, too: ask an operator")
         conduct = self.ensure_conduct(ctx, me)
-        if is_overtaken(ctx, sent_at, conduct.judged_at.get(penalty, 0.0)):
+        judged_at = conduct.judged_at.get(penalty, 0.0)
+        if is_overtaken(ctx, sent_at, judged_at):
             raise Refused("overtaken", f"a later decision about this {penalty} has taken effect")
-        conduct.judged_at[penalty] = sent_at or ctx.now
+        # The time ascends even if the clock was set back, because it orders the verdicts after a restore.
+        now = ctx.now if ctx.now >= judged_at else nextafter(judged_at, inf)
+        conduct.judged_at[penalty] = sent_at or now
         return self._impose(
             ctx=ctx,
             conduct=conduct,
@@ -247,13 +250,18 @@ class Penalties(Part):
         # A game can repeat its verdict many times a second.
         when = f"automatic {ctx.now // 60:.0f}" if is_automatic else f"{ctx.now:.3f}"
         key = f"{self.name} {'imposed' if imposed else 'lifted'} {when}"
-        ctx.record(penalty, key, self._restore_penalty, penalty=penalty, imposed=imposed, at=ctx.now)
+        at = conduct.judged_at.get(penalty, ctx.now)
+        ctx.record(penalty, key, self._restore_penalty, penalty=penalty, imposed=imposed, at=at)
 
     @part.internal("restore-penalty")
     def _restore_penalty(
         self, ctx: Context, me: Object, penalty: PenaltyName, imposed: Penalty | None, at: float
     ) -> None:
         conduct = self.ensure_conduct(ctx, me)
+        current: Penalty | None = getattr(conduct, penalty)
+        is_milder = current is not None and (imposed is None or _end_of(imposed) < _end_of(current))
+        if is_milder and at < conduct.judged_at.get(penalty, 0.0):
+            return  # a verdict that was in flight in a backup is recorded again, after the later ones
         setattr(conduct, penalty, imposed)
         conduct.judged_at[penalty] = at
         if imposed and imposed["by"] != BY_GAME:

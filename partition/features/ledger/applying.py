@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from partition.features.sessions.services import SessionServices
 
 MAX_TIMEOUTS: Final = 3
+MAX_DECISION_TIMEOUTS: Final = 100
+"""A listed payment can wait for an operator, but a listed ban lets its player in."""
 NO_DETAILS: Final = "the ledger does not have what it takes to repeat it; credit or refund it by hand"
 
 
@@ -77,7 +79,7 @@ class Applying:
         if entry.is_payment and entry.is_about_user and entry.target not in self._core.store:
             self._prepare_buyer(entry)
         if details.webhook is not None:
-            self._webhooks.replay(oid, entry, details.webhook, lambda run: self._attempt(oid, run))
+            self._webhooks.replay(oid, entry, details.webhook, lambda run: self._attempt(oid, entry, run))
         elif details.method:
             self._call(oid, entry, details)
         elif entry.type == "role":
@@ -111,7 +113,7 @@ class Applying:
             invocation.named = entry.name
         if not entry.target:  # see `checked_fact`
             invocation = replace(invocation, me=None, positional=[None], partition=partition_of(oid))
-        if (outcome := self._attempt(oid, invocation)) is None:
+        if (outcome := self._attempt(oid, entry, invocation)) is None:
             return
         name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
         self._ledger.put(oid, replace(entry, state="running"))
@@ -133,14 +135,15 @@ class Applying:
             core.outcomes.apply(core.dispatcher.open_user(decision.target, decision.name), SYSTEM_CALLER)
         return decision.target in core.store or not decision.expires
 
-    def _attempt(self, oid: int, invocation: Invocation) -> Outcome | None:
+    def _attempt(self, oid: int, entry: Entry, invocation: Invocation) -> Outcome | None:
         """Run an entry's handler. Returns None if it had no effect, and another attempt may succeed."""
         outcome = self._core.executor.execute_now(invocation)
         if outcome.is_skipped:
             return None
         # A machine is busy while it starts, so one timeout says little about the handler.
         is_timeout = outcome.failed and outcome.error is not None and outcome.error.error == "timeout"
-        if is_timeout and self._timeouts[oid] < MAX_TIMEOUTS:
+        limit = MAX_TIMEOUTS if entry.is_payment else MAX_DECISION_TIMEOUTS
+        if is_timeout and self._timeouts[oid] < limit:
             self._timeouts[oid] += 1
             return None
         del self._timeouts[oid]

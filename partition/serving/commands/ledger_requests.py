@@ -6,6 +6,7 @@ from typing import Final
 
 from connserver.cluster.admin_api import ledger
 from connserver.cluster.messages import Image
+from connserver.errors import TRY_AGAIN, Retryable
 from connserver.protocol.ids import format_oid, named_id, parse_oid, partition_of
 from partition.features.ledger.entries import KINDS, OPEN, SETTLED, Entry, entries_in
 from partition.group import Group
@@ -14,6 +15,15 @@ from partition.objects.schema.kinds import USER
 EXAMINED_ENTRIES: Final = 256
 EXAMINED_SETTLED: Final = 2_048
 """A page of a search takes a few milliseconds. Settled entries have no request to decompress."""
+
+
+def refuse_during_replay(group: Group) -> None:
+    """Keep an operator from deciding on the backup's state.
+
+    A pending entry would overwrite a new ban, and a new role would be recorded together with revoked ones.
+    """
+    if group.core.ledger.is_replaying:
+        raise Retryable(f"the ledger is being applied after a restore; nothing was changed: {TRY_AGAIN}")
 
 
 def _list_entries(request: ledger.ListLedger, group: Group, now: float) -> ledger.LedgerPage:
@@ -56,6 +66,7 @@ def _matches(request: ledger.ListLedger, entry: Entry) -> bool:
 
 
 def _assign(request: ledger.AssignPayment, group: Group, now: float) -> ledger.LedgerRow:
+    refuse_during_replay(group)  # a pending erasure may be about the recipient's name
     oid = parse_oid(request.oid)
     with group.event(now):
         return group.applying.assign(oid, request.user).describe(oid)

@@ -144,6 +144,7 @@ def _call_method_if_exists(
 def _run_internal(
     request: objects.CallMethod | objects.CallMethodIfExists, group: Group, now: float
 ) -> Outcome:
+    ledger_requests.refuse_during_replay(group)
     group.set_time(now)
     fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
     caller, me = operator(request.operator), parse_oid(request.oid)
@@ -314,6 +315,8 @@ def _list_player_objects(
 
 def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> players.UserRoles:
     add, remove = checked_roles(request.add), checked_roles(request.remove)
+    if add or remove:
+        ledger_requests.refuse_during_replay(group)
     group.set_time(now)
     group.change_roles(request.user, add, remove)
     oid = named_id("user", request.user)
@@ -327,6 +330,7 @@ def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
         raise ValueError("`user` must be the name of a user of this group")
     if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
+    ledger_requests.refuse_during_replay(group)
     with group.event(now):
         group.session_services.erasures.begin(request.user, request.operator)
     return Empty()
