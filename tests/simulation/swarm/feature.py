@@ -74,6 +74,9 @@ class Feature:
         """Return fakes and shorter waits."""
         return []
 
+    def inherit(self, former: Any) -> None:
+        """Take over what outlasts a restore from this feature of the previous life. This cannot wait."""
+
     def prepare(self) -> None:
         """Act before the first step, if the feature has steps."""
 

@@ -11,6 +11,7 @@ from unittest.mock import patch
 from connserver.admin.plugins import change
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
+from partition.features.ledger.merging import Merge
 from partition.features.scheduling.rewrites import Rewrites
 from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
@@ -19,6 +20,8 @@ from partition.versions.compatibility.pending_work import WorkScan
 
 RECORDED = Path(__file__).with_name("recorded")
 
+_merge_decision = Merge._merge_decision
+_merge_payment = Merge._merge_payment
 _problems_of_results = WorkScan._problems_of_results
 
 
@@ -38,7 +41,22 @@ def _try_every_then(scan: WorkScan, record: dict[str, Any]) -> Iterator[str]:
         yield from _problems_of_results(scan, {**record, "awaited_by": name})
 
 
+def _repeat_payments(merge: Merge, keys: list[int], later_entries: dict[int, Any]) -> None:
+    """Take the two entries of a payment that was given to another player for two payments."""
+    for key in keys:
+        _merge_payment(merge, [key], later_entries)
+
+
+def _keep_known_decisions(merge: Merge, later: Any) -> None:
+    if later.entry.key not in merge._entries:
+        _merge_decision(merge, later)
+
+
 MUTATIONS = {
+    "assigned_payment_repeated": Mutation((Merge, "_merge_payment", _repeat_payments), "work has run twice"),
+    "backups_decision_kept": Mutation(
+        (Merge, "_merge_decision", _keep_known_decisions), "access is regained"
+    ),
     "rollback_rewrites_nothing": Mutation((Rewrites, "_count", lambda _: 0), "a declared update is refused"),
     "unreadable_object_stops_worker": Mutation(
         (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"

@@ -59,7 +59,7 @@ def draw_plan(seed: int, rates: Mapping[str, Mapping[str, float]]) -> Plan:
     for feature, actions in rates.items():
         if Random(f"{feature} {seed}").random() < share:
             for action, rate in actions.items():
-                steps += _draw_steps(Random(f"{action} {seed}"), action, rate / share**0.5, bursts)
+                steps += draw_steps(Random(f"{action} {seed}"), action, rate / share**0.5, bursts)
     return Plan(
         seed=seed,
         nodes=random.choice((1, 3)),
@@ -70,7 +70,7 @@ def draw_plan(seed: int, rates: Mapping[str, Mapping[str, float]]) -> Plan:
     )
 
 
-def _draw_steps(random: Random, action: str, rate: float, bursts: list[float]) -> list[Step]:
+def draw_steps(random: Random, action: str, rate: float, bursts: list[float]) -> list[Step]:
     count = int(rate * random.choice((0, 1, 1, 1, 2)) + random.random())
     times = [round(random.choice(bursts) + random.expovariate(1 / BURST_S), 4) for _ in range(count)]
     return [Step(at, action, random.randrange(PLAYERS), random.randrange(100_000)) for at in times]

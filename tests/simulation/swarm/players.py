@@ -21,10 +21,10 @@ RETRY_DELAY_S = (0.1, 0.4)
 MALFORMED = ("bad_message", "bad_argument", "unknown_method")
 
 
-def spread_keys(amount: int) -> list[str]:
+def spread_keys(amount: int, first: int = 0) -> list[str]:
     """Return a device key for each of `amount` ranges of partitions, so that all groups have players."""
     ranges = even_groups(amount)
-    candidates = (f"key-{number:_<43}" for number in count())
+    candidates = (f"key-{number:_<43}" for number in count(first))
     return [
         next(key for key in candidates if ranges.of(named_id("user", player_of(key))) == wanted)
         for wanted in ranges

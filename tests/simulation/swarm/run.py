@@ -1,4 +1,7 @@
-"""Executes a plan: plays its steps, ends the faults, audits the game, restarts it, and audits it again."""
+"""Executes a plan: plays its steps, ends the faults, audits the game, restarts it, and audits it again.
+
+Each restore of the plan then starts a new cluster, which has steps and an audit of its own.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,11 @@ import traceback
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any, TypeVar
 
 from connserver.admin.client import Admin
@@ -23,18 +26,30 @@ from tests.simulation.swarm.cluster.scripts import Script, Scripts
 from tests.simulation.swarm.cluster.world import SwarmWorld
 from tests.simulation.swarm.failures import Failure, require
 from tests.simulation.swarm.feature import Feature, Turn
-from tests.simulation.swarm.features import FEATURES
+from tests.simulation.swarm.features import AUDITED_AFTER_RESTORES, FEATURES, RESTORE_FEATURES
+from tests.simulation.swarm.features.backups import Backups
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.plans import Plan, Step, draw_plan
 from tests.simulation.swarm.players import Player, spread_keys
+from tests.simulation.swarm.restores.plans import (
+    LIFE_S,
+    REPLAY_S,
+    has_restores,
+    life_of,
+    restores_in,
+    with_restores,
+)
 from tests.simulation.swarm.stored import Fields, Stored
 
 SETTLE_TIMEOUT_S = 20.0
 COMMAND_TIMEOUT_S = 60.0
+REPLAY_TIMEOUT_S = 3.0
 RUN_TIMEOUT_S = 150.0
 CHECK_INTERVAL_S = 0.13
 REPAIR_INTERVAL_S = 1.5
 REPORTED_CHECKS = 15
+DOWNTIME_S = 35.0
+"""A restore takes longer than any clock is ahead, and most sessions can still be resumed."""
 
 FeatureT = TypeVar("FeatureT", bound=Feature)
 
@@ -52,16 +67,25 @@ class Outcome:
 
 
 def plan_of(seed: int) -> Plan:
-    return draw_plan(seed, {feature.__name__: feature.rates() for feature in FEATURES})
+    plan = draw_plan(seed, {feature.__name__: feature.rates() for feature in FEATURES})
+    if not has_restores(seed):
+        return plan
+    rates = {action: rate for feature in RESTORE_FEATURES for action, rate in feature.rates().items()}
+    return with_restores(plan, rates)
 
 
 def run_plan(plan: Plan, *, trace: bool = False) -> Outcome:
     rule = error = ""
     with TemporaryDirectory(prefix="swarm-") as folder:
-        world = SwarmWorld(plan, Path(folder), has_history=Undo.is_in(plan.steps), trace=trace)
-        run = Run(world)
+        world = SwarmWorld(life_of(plan, 0), Path(folder), has_history=Undo.is_in(plan.steps), trace=trace)
+        restores = restores_in(plan)
+        run = Run(world, is_last=not restores)
         try:
             run.execute()
+            for restore in restores:
+                world = _next_world(world, life_of(plan, restore.at), Path(mkdtemp(dir=folder)))
+                run = RestoredRun(world, run, restore, is_last=restore is restores[-1])
+                run.execute()
         except Failure as failure:
             rule, error = failure.rule, str(failure)
         except Violation as violation:
@@ -72,10 +96,24 @@ def run_plan(plan: Plan, *, trace: bool = False) -> Outcome:
     return Outcome(rule, error, world.coverage, world.now, world.trace_hash, world.lines or [])
 
 
+def _next_world(former: SwarmWorld, plan: Plan, folder: Path) -> SwarmWorld:
+    """Return a new cluster with as many groups, which continues the trace and the counts."""
+    plan = replace(plan, groups=len(former.archive.groups))
+    world = SwarmWorld(plan, folder, has_history=False, trace=False)
+    world.started_at = former.unix_time + DOWNTIME_S
+    world.lines = former.lines
+    world.coverage = former.coverage
+    world.note(f"AFTER {former.trace_hash}")
+    return world
+
+
 class Run:
     """What the features share. `erased` has the login names that an erasure was requested for."""
 
-    def __init__(self, world: SwarmWorld) -> None:
+    def __init__(self, world: SwarmWorld, *, is_last: bool) -> None:
+        self.life = 0
+        self.is_last = is_last
+        self.is_interrupted = False
         self.world = world
         self.plan = world.plan
         self.scripts = Scripts(world)
@@ -91,7 +129,8 @@ class Run:
         self.players: list[Player] = []
         self.erased: set[str] = set()
         self._commands: dict[Step, Script] = {}
-        self._features = {feature.__name__.lower(): feature(self) for feature in FEATURES}
+        self._features = {kind.__name__.lower(): kind(self) for kind in (*FEATURES, *RESTORE_FEATURES)}
+        self._audited = list(self._features.values())
 
     def feature(self, kind: type[FeatureT]) -> FeatureT:
         return self._features[kind.__name__.lower()]
@@ -117,8 +156,8 @@ class Run:
             for node in self.world.whole_nodes:
                 self.world.boot(node)
             script = self.scripts.start(self._direct)
-            self.world.run_until(RUN_TIMEOUT_S, lambda: script.is_done)
-            require(script.is_done, "the run does not end")
+            self.world.run_until(RUN_TIMEOUT_S, lambda: script.is_done or self.is_interrupted)
+            require(script.is_done or self.is_interrupted, "the run does not end")
 
     def _direct(self) -> None:
         self._wait_until_served("the cluster does not start")
@@ -138,7 +177,7 @@ class Run:
         )
         require(is_served, rule, [(node.name, node.statuses) for node in world.whole_nodes])
 
-    def _log_in(self) -> None:
+    def _add_players(self) -> None:
         keys = spread_keys(6)
         self.players += [
             Player(self.world, "ann", keys[0]),
@@ -149,16 +188,23 @@ class Run:
             Player(self.world, "fay", keys[4], is_erasable=True),
             Player(self.world, "ann2", keys[0]),  # her second device
         ]
+
+    def _log_in(self) -> None:
+        self._add_players()
         are_online = self.scripts.wait(lambda: all(each.online for each in self.players), SETTLE_TIMEOUT_S)
         require(are_online, "a player cannot log in", [player.refusal for player in self.players])
         for feature in self._features.values():
             if feature.has_steps:
                 feature.prepare()
 
-    def _play(self) -> None:
-        for number, step in enumerate(self.plan.steps):
-            self.world.after(step.at, partial(self._take, step, f"k{number}"))
-        self.scripts.sleep(max((step.at for step in self.plan.steps), default=0) + 0.2)
+    def _schedule(self, start: float, end: float) -> None:
+        for number, step in enumerate(self.plan.steps, start=1000 * self.life):
+            if start <= step.at < end:
+                self.world.after(step.at - start, partial(self._take, step, f"k{number}"))
+
+    def _play(self, start: float = 0.0) -> None:
+        self._schedule(start, LIFE_S)
+        self.scripts.sleep(max((step.at - start for step in self.plan.steps), default=0) + 0.2)
         for feature in self._features.values():
             feature.end_faults()
         self.scripts.wait(lambda: not self._running_commands(), COMMAND_TIMEOUT_S, 0.05)
@@ -189,7 +235,7 @@ class Run:
 
     def _audit(self) -> None:
         stored = self._settle()
-        for feature in self._features.values():
+        for feature in self._audited:
             feature.check(stored)
 
     def _settle(self) -> Stored:
@@ -214,10 +260,33 @@ class Run:
 
     def _first_unsettled(self, stored: Stored) -> tuple[int, BaseException] | None:
         """Return the position of the first feature that has not settled, and its reason."""
-        for position, feature in enumerate(self._features.values()):
+        for position, feature in enumerate(self._audited):
             try:
                 feature.check_settled(stored)
             except (Failure, Violation, ClusterError) as reason:
                 self.remark(f"WAITING {reason}")
                 return position, reason
         return None
+
+
+class RestoredRun(Run):
+    """A life that begins with a backup. Its players knock at once."""
+
+    def __init__(self, world: SwarmWorld, former: Run, restore: Step, *, is_last: bool) -> None:
+        super().__init__(world, is_last=is_last)
+        self.life = int(restore.at // LIFE_S)
+        self.erased = former.erased
+        self._audited = [self.feature(kind) for kind in AUDITED_AFTER_RESTORES]
+        self._add_players()
+        for name, feature in self._features.items():
+            feature.inherit(former._features[name])
+        self.feature(Backups).restore(former.feature(Backups), restore.dice)
+
+    def _direct(self) -> None:
+        self._wait_until_served("a restored cluster does not start")
+        self._schedule(0, REPLAY_S)
+        self.scripts.sleep(REPLAY_S)
+        self.scripts.wait(lambda: not self.stored().all("cs.replay"), REPLAY_TIMEOUT_S, 0.05)
+        self._play(REPLAY_S)
+        self._wait_until_served("a group is not served")
+        self._audit()

@@ -21,7 +21,7 @@ from tests.simulation.swarm.cluster import plugins, threads
 from tests.simulation.swarm.cluster.operator import OperatorConnection
 from tests.simulation.swarm.cluster.scripts import Scripts
 from tests.simulation.swarm.cluster.supervisors import Supervisors
-from tests.simulation.swarm.cluster.world import START, SwarmWorld
+from tests.simulation.swarm.cluster.world import SwarmWorld
 from tests.simulation.whole import processes, wires
 from tests.simulation.whole.environment import simulated_environment
 
@@ -39,7 +39,7 @@ def swarm_environment(world: SwarmWorld, scripts: Scripts, more: Iterable[Patch]
     patches = [
         *plugins.PATCHES,
         *threads.PATCHES,
-        (processes, "WALL_S", START),
+        (processes, "WALL_S", world.started_at),
         (wires, "DELAY_S", (wires.DELAY_S[0], world.plan.latency_s)),
         (random, "_urandom", world.random.randbytes),  # the source of `SystemRandom` and `secrets`
         (process, "send_status", Supervisors(world).on_status),

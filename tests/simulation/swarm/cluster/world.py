@@ -56,10 +56,18 @@ class SwarmSettings(Settings):
 
 
 class SwarmWorld(WholeWorld):
+    """`is_destroyed` says that it has ended with the loss of all logs."""
+
     def __init__(self, plan: Plan, folder: Path, *, has_history: bool, trace: bool) -> None:
         self.plan = plan
+        self.started_at = START
+        self.is_destroyed = False
         super().__init__(plan.seed, trace, plan.groups)
         self.settings = SwarmSettings(self, folder, has_history)
+
+    @property
+    def unix_time(self) -> float:
+        return self.started_at + self.now
 
     def draw_alone(self, random: Random) -> bool:
         return self.plan.nodes == 1

@@ -1,5 +1,7 @@
 """The features of the swarm. Their oracles run in this order, so the general and cheap ones come first."""
 
+from tests.simulation.swarm.features.access import Access
+from tests.simulation.swarm.features.backups import Backups
 from tests.simulation.swarm.features.books import Books
 from tests.simulation.swarm.features.community import Community
 from tests.simulation.swarm.features.faults import Disks, Network, Nodes
@@ -7,6 +9,7 @@ from tests.simulation.swarm.features.guilds import Guilds
 from tests.simulation.swarm.features.handlers import Handlers
 from tests.simulation.swarm.features.live import Live
 from tests.simulation.swarm.features.operations import Operations
+from tests.simulation.swarm.features.orders import Orders
 from tests.simulation.swarm.features.payments import Payments
 from tests.simulation.swarm.features.promises import Promises
 from tests.simulation.swarm.features.realm import Realm
@@ -35,3 +38,9 @@ FEATURES = (
     Guilds,
     Undo,
 )
+
+RESTORE_FEATURES = (Access, Backups, Orders)
+"""These have steps only in plans with restores."""
+
+AUDITED_AFTER_RESTORES = (Backups, Sessions, Books, Nodes, Payments, Operations, Orders, Access)
+"""The oracles of the others expect work that a restore takes back."""

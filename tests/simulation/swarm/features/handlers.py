@@ -42,6 +42,9 @@ class Handlers(Feature):
             (worker, "IncidentFile", lambda folder, node: self),
         ]
 
+    def inherit(self, former: Handlers) -> None:
+        self.expected = former.expected
+
     @action(0.7)
     def time_out(self, turn: Turn) -> None:
         self._faults = HandlerFaults(0.25, 0, turn.dice)
@@ -67,7 +70,9 @@ class Handlers(Feature):
             return
         self.world.note(f"{Process.current.name} ran {method.name} {method.version}")
         is_servers = "._cs_" in method.name
-        if self.world.now < self._faulty_until and not is_servers:
+        # A decision that cannot be applied again is only listed, and these handlers run no code of the game.
+        restores_access = method.name.startswith(("swarm.account.restore-", "swarm.moderation.restore-"))
+        if self.world.now < self._faulty_until and not (is_servers or restores_access):
             self._faults.strike(method)
 
     def record(self, incident: str, text: str) -> None:

@@ -57,12 +57,12 @@ class Post:
 class Payments(Feature):
     def __init__(self, run) -> None:
         super().__init__(run)
-        self._store = FakeStore("google")
+        self.store = FakeStore("google")
         self._buyers: dict[str, Player] = {}
         self._posts: list[Post] = []
 
     def patches(self) -> list[Patch]:
-        settings = ProviderSettings(fakes=[self._store])
+        settings = ProviderSettings(fakes=[self.store])
         return [
             (promotion, "use_provider_settings", lambda _: use_provider_settings(settings)),
             (fulfillment, "FIRST_STEP_S", 3.0),
@@ -72,13 +72,20 @@ class Payments(Feature):
             (refunds, "MIN_POLL_S", 1.0),
         ]
 
+    def inherit(self, former: Payments) -> None:
+        self.store = former.store
+        players = {player.user: player for player in self.run.players}
+        self._buyers = {receipt: players[buyer.user] for receipt, buyer in former._buyers.items()}
+        webhooks = [post for post in former._posts if "user" in post.body]
+        self._posts = [post for post in webhooks if post.body["user"] not in self.run.erased]
+
     @action(3, blocks=True)
     def purchase(self, turn: Turn) -> None:
-        receipt = self._store.buy("gold")
+        receipt = self.store.buy("gold")
         self._buyers[receipt] = turn.player
         self._redeem(receipt)
         self.run.scripts.sleep(turn.pick((0.01, 0.5)))
-        turn.pick((self._redeem, self._store.refund))(receipt)
+        turn.pick((self._redeem, self.store.refund))(receipt)
 
     @action(4)
     def webhook(self, turn: Turn) -> None:
@@ -99,7 +106,7 @@ class Payments(Feature):
 
     def repair(self) -> None:
         for receipt in self._lasting_receipts():
-            if receipt not in self._store.acknowledged and not self._store.transactions[receipt].refunded:
+            if receipt not in self.store.acknowledged and not self.store.transactions[receipt].refunded:
                 self._redeem(receipt)
 
     def check_settled(self, stored: Stored) -> None:
@@ -107,10 +114,12 @@ class Payments(Feature):
             require(post.is_done, "an HTTP request keeps failing", post.body, post.statuses)
         for receipt in self._lasting_receipts():
             kept = stored.tickets[f"{receipt}.delivered"] - stored.tickets[f"{receipt}.revoked"]
-            bought = self._store.transactions[receipt]
+            bought = self.store.transactions[receipt]
             require(kept == 1 - bought.refunded, "the goods differ from the store's books", kept, bought)
+        self._check_posts(stored)
 
-    def check(self, stored: Stored) -> None:
+    def _check_posts(self, stored: Stored) -> None:
+        """After a restore, a webhook can be listed until its player has logged in again."""
         for post in (post for post in self._posts if post.successes):
             key = post.body["key"]
             is_undone = "user" not in post.body and key in self.run.feature(Undo).tickets  # payments stay

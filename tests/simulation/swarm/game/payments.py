@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from connserver import Context, HttpRequest, Reply
+from connserver import Context, HttpRequest, Refused, Reply, Result
 from connserver.parts import Product, Purchases
 from connserver.providers.google import GooglePlay
 
@@ -45,3 +45,35 @@ def pay(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
 def collect_tax(ctx: Context, me: Vault, payer: Player, key: str) -> None:
     stamp(me, f"{key}.taxed")
     transfer(payer, me, 0)
+
+
+def signed_key(request: HttpRequest) -> str:
+    request.verify_hmac("the provider's key", "Signature")
+    return request.json()["key"]
+
+
+def take_step(ctx: Context, holder: Player | Vault, order: dict[str, Any], step: str) -> None:
+    if step == order["refused_step"] and ctx.now < order["refused_until"]:
+        raise Refused("sold_out")
+    stamp(holder, f"{order['key']}.{step}")
+
+
+@plugin.http("POST", "/order", on=lambda request: request.json()["user"], key=signed_key)
+def take_order(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
+    order = request.json()
+    take_step(ctx, me, order, "paid")
+    if "booked" not in order["steps"]:
+        return None
+    return ctx.call(ctx.objects.named(Vault, "orders"), book_order, then=thank_buyer, order=order)
+
+
+@plugin.internal(create=True)
+def book_order(ctx: Context, me: Vault, order: dict[str, Any]) -> None:
+    take_step(ctx, me, order, "booked")
+
+
+@plugin.internal
+def thank_buyer(ctx: Context, me: Player, result: Result, order: dict[str, Any]) -> Result:
+    if result.ok:
+        take_step(ctx, me, order, "thanked")
+    return result
