@@ -76,10 +76,12 @@ class CallRouter:
         """Like `send`, but a local operation also goes through the outbox, and runs in a later turn."""
         target = self.groups.of(oid)
         if target == self._group:
-            # Move the queued local operations to the outbox first, to preserve the order.
-            while self._local:
-                self._outbox.send(target, pack_record(self._local.popleft()))
+            self._move_local_to_outbox()  # first, to preserve the order
         self._outbox.send(target, pack_record(operation))
+
+    def _move_local_to_outbox(self) -> None:
+        while self._local:
+            self._outbox.send(self._group, pack_record(self._local.popleft()))
 
     def send_after_commit(self, oid: int, operation: Operation) -> None:
         """Like `send_later`, but local operations neither wait for this one nor join it in the outbox."""
@@ -140,6 +142,8 @@ class CallRouter:
                 self._handlers[type(operation)](operation)
 
     def new_turn(self) -> None:
-        """Reset the count of local operations."""
-        assert not self._local
+        """Reset the count of local operations, and store the queued ones in the turn that ends."""
+        # Work outside any event, such as extending deadlines after a failover, delivers nothing itself.
+        if self._local:
+            self._move_local_to_outbox()
         self._hops = 0
