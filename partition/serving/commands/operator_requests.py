@@ -49,6 +49,7 @@ from partition.serving.commands import (
     secret_requests,
     world_requests,
 )
+from partition.serving.commands.ownership import require_ownership
 from partition.serving.commands.waiting_commands import StartsTransaction
 from partition.serving.primary import Primary
 from partition.serving.quarantine import Quarantine
@@ -80,7 +81,9 @@ def operate(group: Group, command: str, arguments: Arguments, now: float) -> obj
 
 def _parse(group: Group, command: str, arguments: Arguments) -> Request[object]:
     # Unknown arguments are ignored, so that a later release can add optional ones.
-    return parse_request(command, arguments, group=group.group, ignore_unknown=True)
+    request = parse_request(command, arguments, group=group.group, ignore_unknown=True)
+    require_ownership(request, group)
+    return request
 
 
 def _cursor(after: str) -> int:
@@ -326,8 +329,6 @@ def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> pla
 
 
 def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
-    if not group.router.is_local(named_id("user", request.user)):
-        raise ValueError("`user` must be the name of a user of this group")
     if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
     ledger_requests.refuse_during_replay(group)

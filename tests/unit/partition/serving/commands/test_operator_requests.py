@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Reply, Result, RoomObject
-from connserver.errors import NotFound
+from connserver.errors import NotFound, Retryable
 from connserver.protocol.ids import format_oid, named_id
 from partition.loading.assembly import assemble
 from partition.serving.commands.operator_requests import operate
@@ -48,6 +48,25 @@ def ask(world: Shards, group: int, command: str, **arguments: Any) -> Any:
     return operate(world.members[group], command, arguments, world.now)
 
 
+MOVED_USER = user_in(1)
+MOVED_OID = format_oid(named_id("user", MOVED_USER))
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments"),
+    [
+        ("object.get", {"oid": MOVED_OID}),
+        ("object.put", {"near": MOVED_OID, "kind": "player", "fields": {}}),
+        ("worker.call", {"oid": MOVED_OID, "method": "post.take", "fields": {}}),
+        ("worker.roles", {"user": MOVED_USER, "add": ["builder"]}),
+        ("worker.users", {"user": MOVED_USER}),
+    ],
+)
+def test_a_command_that_was_routed_before_a_split_is_refused(command: str, arguments: dict[str, Any]) -> None:
+    with pytest.raises(Retryable, match="is not in group 0"):
+        ask(shards(), 0, command, **arguments)
+
+
 def test_sessions_come_in_pages_until_there_are_no_more() -> None:
     world = shards()
     users = [user_in(0, beginning=f"user{letter}") for letter in "abcde"]
@@ -86,7 +105,7 @@ def test_users_are_found_by_a_part_of_their_name_also_without_a_session() -> Non
     )
     (gone,) = ask(world, 0, "worker.users", user=users[2])["users"]
     assert not gone["connected"]
-    assert ask(world, 0, "worker.users", user="nobody") == {"users": [], "next": ""}
+    assert ask(world, 0, "worker.users", user=user_in(0, beginning="nobody")) == {"users": [], "next": ""}
 
 
 def test_a_search_of_many_objects_is_done_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
