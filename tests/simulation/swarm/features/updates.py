@@ -128,6 +128,8 @@ class Updates(Feature):
         versions = [newest] if _is_mixed(running) else successors(newest)
         if not versions:
             self._roll_back(turn.player)
+        elif newest == ONE_WAY:  # leaving out a group would need consent again
+            self._deploy(turn.player, ONE_WAY)
         else:
             self._deploy(turn.player, turn.pick(versions), groups)
 
