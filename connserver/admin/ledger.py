@@ -15,11 +15,12 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.ledger import AssignPayment, GetReplayStatus, LedgerRow, ListLedger
 from connserver.cluster.admin_api.players import ListUsers
 from connserver.config import ClusterConfig, Locations
-from connserver.errors import ClusterError, NotFound
+from connserver.errors import ClusterError, NotFound, Unsupported
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 
 POLL_INTERVAL_S: Final = 0.1
 ASSIGN_TIMEOUT_S: Final = 15.0
+ENABLE_TIMEOUT_S: Final = 5.0
 STALLED_REPLAY_S: Final = 120.0
 
 
@@ -39,14 +40,20 @@ def list_entries(
     def request(group: int, cursor: str, count: int) -> ListLedger:
         return ListLedger(group=group, search=search.strip(), user=user, after=cursor, limit=count)
 
-    page = read_page(admin, request, after, limit)
+    try:
+        page = read_page(admin, request, after, limit)
+    except Unsupported:
+        raise ClusterError("the running release has no ledger; see `cs-cluster upgrade --help`") from None
     return LedgerEntries([row for _, row in page.rows], page.next)
 
 
 @operation("ledger.assign", OPERATOR, Effect.DISRUPTS)
 def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
     """Give a payment that was not applied to the player with a login name, and return its new entry."""
-    oid = parse_oid(entry)
+    try:
+        oid = parse_oid(entry)
+    except ValueError:
+        raise NotFound(f"{entry!r} is not an entry's ID; find that with `cs-cluster ledger list`") from None
     user_group = admin.groups.of(named_id("user", user))
     if not admin.call(ListUsers(group=user_group, user=user)).rows:
         raise NotFound(f"no player has the login name {user}; find it with `cs-cluster user list --search`")
@@ -62,6 +69,14 @@ def assign_payment(admin: Admin, entry: Name, user: Name) -> LedgerRow:
                 f"the payment has failed for {user} too, and is parked as {row.id}: {row.problem}"
             )
     return row
+
+
+def await_recording(admin: Admin) -> None:
+    """Wait until the end of an upgrade has reached the workers. A group that is down starts with it."""
+    for _ in attempts(admin.clock, ENABLE_TIMEOUT_S, POLL_INTERVAL_S):
+        with suppress(ClusterError):
+            if all(admin.call(GetReplayStatus(group=group)).is_enabled for group in admin.groups):
+                return
 
 
 def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> int:
@@ -88,4 +103,4 @@ def await_replay(config: ClusterConfig, show: Callable[[str], None]) -> int:
 
 def describe_unapplied(count: int) -> str:
     """Tell the operator what a restore has left to do."""
-    return f"{count:,} of the ledger's entries could not be applied; see `cs-cluster parked list`."
+    return f"{count:,} of the ledger's entries are not applied; see `cs-cluster parked list`."

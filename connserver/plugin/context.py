@@ -319,11 +319,12 @@ class Context(ABC):
         """Note in the [ledger](ledger.md) what this handler has done to `me`, so that it outlasts a restore.
 
         After a restore to an earlier moment, the internal method `callback` runs on `me` with the
-        `arguments`, and must do it again. Webhooks and the built-in parts need no such call.
+        `arguments`, and must do it again. Webhooks and the built-in parts need no such call. `me` must be
+        a player or a named object, not an entity or a room.
 
         * `type`: `"payment"`, `"refund"`, `"ban"`, `"mute"`, or `"access"` for credentials and permissions.
         * `key`: for a payment or a refund, its order number, which is recorded once. For the other types,
-          what was decided; a later record with this key replaces it.
+          what was decided; a later record with this key replaces it. It has 1 to 256 characters.
         """
         raise NotImplementedError  # not abstract, because games' tests may have their own subclasses
 

@@ -88,6 +88,9 @@ def _operations(group: Group) -> list[OperationRecord]:
     if remaining := group.scheduler.rewrites.remaining():
         text = f"rewriting {counted(remaining, 'object')}"
         operations.append(OperationRecord("rollback", f"group {group.group}", 1, 1, text))
+    if group.group == 0 and (replay := group.replayer.progress) is not None:
+        text = f"applying {counted(replay.total, 'later fact')} again, before players can log in"
+        operations.append(OperationRecord("replay", "the ledger", 1, 1, text))
     return operations
 
 

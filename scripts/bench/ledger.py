@@ -48,7 +48,7 @@ def main() -> None:
     store.pack_idle(2 * count + 2**16)
     print(f"idle: {tracemalloc.get_traced_memory()[0] / 1e6:.0f} MB", flush=True)
     tracemalloc.stop()
-    later = list(store)
+    later = list(payments(count))
     started = time.process_time()
     replayed = Merge(later[count // 100 :], later, ()).replayed()
     print(f"a merge that finds {len(replayed):,} later entries: {time.process_time() - started:.1f} s")

@@ -29,6 +29,7 @@ from connserver.admin.backup.settings import settings_text
 from connserver.admin.copies import is_copy, is_service
 from connserver.admin.operations import Progress, ignore
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.feature_levels import stored_feature_level
 from connserver.config import ClusterConfig
 from connserver.config.rehearsals import is_isolated
 from connserver.errors import ClusterError, ConnServerError
@@ -62,10 +63,13 @@ class Origin(AdminRecord):
     is_isolated: bool = False
     directory: str = ""
     """The cluster's state directory."""
+    level: int = 0
+    """The cluster's feature level, or 0 before release 0.8.0."""
 
     @classmethod
     def here(cls, config: ClusterConfig, as_of: float | None = None) -> Origin:
         """The origin of a backup that this machine writes, with the data of `as_of` or of now."""
+        directory = config.local.state_dir / config.cluster.name
         return cls(
             cluster=config.cluster.name,
             domain=config.https.domain,
@@ -74,7 +78,8 @@ class Origin(AdminRecord):
             is_copy=is_copy(config) or _was_run_by_dev(config),
             is_service=is_service(config),
             is_isolated=is_isolated(config),
-            directory=str(config.local.state_dir / config.cluster.name),
+            directory=str(directory),
+            level=stored_feature_level(directory / node.name for node in config.nodes) or 0,
         )
 
     @property

@@ -16,6 +16,8 @@ from connserver import system
 from connserver.admin.backup.attachments import open_attachments
 from connserver.admin.backup.extract import write_files
 from connserver.admin.backup.images import newest_images
+from connserver.admin.backup.origin import read_origin
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations
 from connserver.config.plugin_manifest import read_manifest
@@ -75,6 +77,13 @@ def warnings_about(backup: BackupFile, config: ClusterConfig) -> Iterator[str]:
     """Yield what the operator should know before this backup replaces the game's data."""
     if backup.name != config.cluster.name:
         yield f"the backup is of ANOTHER game, {backup.name!r}"
+    with suppress(ClusterError):
+        origin = read_origin(backup.path)
+        if origin is None or origin.level < FeatureLevel.RESTORES:
+            yield (
+                "the ledger begins with `upgrade --finish` of release 0.8.0, so any payments, bans and "
+                "erasures between the backup and that are NOT applied again"
+            )
     with suppress(ClusterError), open_attachments(backup.path) as attachments:
         if attachments and config.gateway.files and not attachments.are_in(config.gateway.files):
             yield "the web files differ from the backup's, and stay; check that they suit the old code"

@@ -251,7 +251,6 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
         yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group split` adds more"
     if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
         yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
-        yield "the ledger begins with that upgrade, so payments, bans and erasures are NOT applied again"
     if present.views:
         yield f"your own SQL views are dropped, so save their definitions first: {', '.join(present.views)}"
 

@@ -95,7 +95,7 @@ def parked_command() -> None:
     """List, retry and remove parked calls and jobs.
 
     A timer, call, hook, `then` handler or durable job is parked when it has failed and nothing receives
-    the error. Except for jobs, parked work runs again when you deploy new code.
+    the error. Except for jobs and payments, parked work runs again when you deploy new code.
 
     \b
     Examples:
@@ -146,6 +146,8 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
             + (", and so does a reload" if calls else "")
         )
         echo(as_typed(hint))
+    if any(call.kind in ("payment", "refund") for call in calls):
+        echo(as_typed("no reload retries a payment; `cs-cluster ledger assign` gives one to another player"))
     if calls:
         echo("later calls overtake a parked one, so check whether it would overwrite newer values")
     if parked.discarded:

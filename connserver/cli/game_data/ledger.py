@@ -80,7 +80,7 @@ def list_command(context: click.Context, search: str, user: str, is_login: bool,
 def assign_command(context: click.Context, entry: str, user: str, is_login: bool, as_json: bool) -> None:
     """Give a payment that has failed, or was left out, to a player.
 
-    It is credited once, even if its provider sends it again. `cs-cluster parked list` shows the ID.
+    The player gets it once, even if its provider sends it again. `cs-cluster parked list` shows the ID.
 
     \b
     Example:

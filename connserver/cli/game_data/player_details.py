@@ -54,7 +54,10 @@ def show_command(context: click.Context, /, user: str, is_login: bool, as_json: 
     if as_json:
         print_json({**to_document(details), "payments": payments})
     elif payments is not None and not payments.is_recorded:
-        echo("to list each payment, set history_days under [storage]", err=True)
+        echo(
+            "`cs-cluster ledger list` has the payments; for their effects, set [storage] history_days",
+            err=True,
+        )
     elif payments is not None and payments.changes:
         echo("\nThe latest payments:" if payments.more else "\nPayments:")
         print_changes(payments.changes)

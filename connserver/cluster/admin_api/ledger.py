@@ -67,6 +67,8 @@ class ReplayStatus(AdminRecord):
     total: int
     done: int
     unapplied: int
+    is_enabled: bool
+    """False until the group has heard that an upgrade is finished."""
 
 
 class GetReplayStatus(Request[ReplayStatus]):

@@ -8,7 +8,7 @@ import { ActionButton } from "./question.js";
 const Assign = ({ entry, refresh }) => {
   const ask = {
     title: `Give ${entry.reference} to a player`,
-    text: "It is credited once, even if its provider sends it again. This cannot be undone.",
+    text: "The player gets it once, even if its provider sends it again. This cannot be undone.",
     button: "Give",
     fields: [{ name: "user", title: "Login name", hint: "The first column of the list of players." }],
     read: ({ user }) => ({ user: user.trim() }),

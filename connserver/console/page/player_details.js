@@ -39,7 +39,7 @@ const RecentPayments = ({ user, hasPaid }) => html`
       ? html`<${Changes} caption="Payments, newest first" changes=${[...changes].reverse()} />`
       : html`<p class="empty">${hasPaid && "This player has paid. "}${isRecorded
         ? "No payments as far back as the history reaches."
-        : html`To list each payment, set <code>history_days</code> under [storage].`}</p>`}
+        : html`The ledger has the payments. For their effects, set <code>history_days</code> under [storage].`}</p>`}
     ${more && html`<p class="hint">Showing the latest ${MAX_PAYMENTS} payments.</p>`}`}<//>`;
 
 /** `details`: the result of `user.show`. */

@@ -212,6 +212,11 @@ class Records(Part):
         password_was_reset: bool,
     ) -> None:
         record = self.ensure(ctx, me)
+        if generation < record.generation:  # the entry is from game data that lacked a password change
+            identities = [identity for identity in identities if identity in record.identities]
+            links = {identity: link for identity, link in record.links.items() if identity in identities}
+            browsers = [browser for browser in browsers if browser in record.browsers]
+            generation = record.generation
         self.unlink(ctx, record, keep=identities)
         for identity in identities:
             ctx.call(self.identity(ctx, identity), self._restore_identity, player=me.named, sent_at=ctx.now)

@@ -15,6 +15,7 @@ from partition.features.ledger.recording import KICK
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import NOT_RUN, RequestMustWait
 from partition.kernel.handlers import policies
+from partition.kernel.handlers.arguments import Signature
 from partition.kernel.handlers.effects import Outcome
 from partition.kernel.handlers.invocation import Invocation, stored_call
 from partition.kernel.handlers.missing_objects import name_missing_object
@@ -109,6 +110,8 @@ class Applying:
         invocation = stored_call(
             core.plugins, policies.COMMAND, details.method, entry.target, SYSTEM_CALLER, details.arguments
         )
+        if invocation.error is None:
+            _refuse_unknown_arguments(invocation.method.signature, details)
         if invocation.method.create:
             invocation.named = entry.name
         if not entry.target:  # see `checked_fact`
@@ -180,3 +183,11 @@ class Applying:
         else:
             self._ledger.move(oid, entry, slot, successor, is_assigned=True)
         return successor
+
+
+def _refuse_unknown_arguments(signature: Signature, details: Details) -> None:
+    """A backup's code can precede the renaming of a parameter, and would use its default."""
+    unknown = signature.translated(details.arguments).keys() - {each.name for each in signature.parameters}
+    if unknown and not signature.rest:
+        reason = f"{signature.label} has no parameter {min(unknown)}; deploy the code that has recorded this"
+        raise ClientError("bad_argument", reason)

@@ -26,6 +26,7 @@ KINDS: Final = (OPEN, EXPIRING, SETTLED)
 OPEN_STATES: Final = ("pending", "running", "failed")
 SLOT_IDS: Final = 8
 EXAMINED_ENTRIES: Final = 2_000
+MAX_SHOWN_CHARS: Final = 256
 
 DETAILS_RETENTION_S: Final = 35 * 86_400
 """For how long a payment can be applied again. That covers the time in which providers resend webhooks."""
@@ -158,16 +159,20 @@ class Entry(Record, kw_only=True, omit_defaults=True):
             type=self.type,
             state=self.state,
             source=self.source,
-            user=self.name if self.is_about_user else "",
+            user=_shortened(self.name) if self.is_about_user else "",
             object=format_oid(self.target) if self.target else "",
-            object_name=self.name,
-            reference=self.reference,
+            object_name=_shortened(self.name),
+            reference=_shortened(self.reference),
             problem=self.error.reason if self.error else "",
         )
 
 
 _read_details: Final = record_reader(Details)
 read_entry: Final = record_reader(Entry)
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= MAX_SHOWN_CHARS else f"{text[:MAX_SHOWN_CHARS]}…"
 
 
 def may_have_webhooks(store: Store) -> bool:

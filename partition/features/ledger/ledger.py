@@ -172,7 +172,7 @@ class Ledger:
             user=shown.user,
             reason=shown.problem,
             incident=(entry.error and entry.error.incident) or "",
-            arguments=f"key={entry.reference!r}, {arguments}".removesuffix(", "),
+            arguments=f"key={shown.reference!r}, {arguments}".removesuffix(", "),
         )
 
     # --- timed work ---
@@ -229,7 +229,8 @@ class _FailedEntry(Work):
 
     def needs_operator(self, failure: Failure) -> bool:
         """A provider or an operator may have refunded a payment, so no deployment retries it."""
-        return True
+        entry = self._read()
+        return entry.is_payment or (entry.error is not None and entry.error.error == "quarantined")
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         self.ledger.put(self.key, replace(self._read(), state="pending"))

@@ -43,10 +43,11 @@ class Merge:
         self.unused_selectors = set(leave_out) - {"all"}
         self._selectors = set(leave_out)
         self._backup = backup
-        self._entries = _by_key(backup)
-        self._used_ids = {oid for oid, _ in self._entries.values()}
+        self._used_ids = {image.oid for image in backup if image.data is not None}
+        unaffected = _unaffected(backup, later)
+        self._entries = _by_key(image for image in backup if image.oid not in unaffected)
         self._changed: set[int] = set()
-        later_entries = _by_key(later)
+        later_entries = _by_key(image for image in later if image.oid not in unaffected)
         for stored in later_entries.values():
             if not stored.entry.is_payment:
                 self._merge_decision(stored)
@@ -178,6 +179,21 @@ class Merge:
             if is_later and not self._matches("all", "secret", f"secret:{name}"):
                 secrets[name] = secret
         return secrets
+
+
+def _unaffected(backup: Collection[Image], later: Collection[Image]) -> set[int]:
+    """Return the ids of the entries that play no part in a merge. In a large ledger, that is nearly all."""
+    known = {image.oid: image for image in backup}
+    changed = [image for image in later if image.oid not in known or known[image.oid].data != image.data]
+    needed_keys = {key for _, entry in entries_in(changed) for key in (entry.key, entry.successor)}
+    needed_keys.update(entry.successor for _, entry in entries_in(backup))
+    needed_ids = {image.oid for image in changed}
+    return {
+        oid
+        for oid, entry in entries_in(backup)
+        if entry.state == "applied" and entry.type != "erasure"
+        if entry.key not in needed_keys and oid not in needed_ids
+    }
 
 
 def _by_key(images: Iterable[Image]) -> dict[int, _Stored]:

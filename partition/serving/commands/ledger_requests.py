@@ -2,27 +2,42 @@
 
 from __future__ import annotations
 
+import json
 from typing import Final
+from urllib.parse import quote_plus
 
-from connserver.cluster.admin_api import ledger
+from connserver.cluster.admin_api import ledger, objects, players
+from connserver.cluster.admin_api.base import Request
 from connserver.cluster.messages import Image
 from connserver.errors import TRY_AGAIN, Retryable
 from connserver.protocol.ids import format_oid, named_id, parse_oid, partition_of
 from partition.features.ledger.entries import KINDS, OPEN, SETTLED, Entry, entries_in
+from partition.features.ledger.replay import Replay
 from partition.group import Group
 from partition.objects.schema.kinds import USER
 
 EXAMINED_ENTRIES: Final = 256
 EXAMINED_SETTLED: Final = 2_048
 """A page of a search takes a few milliseconds. Settled entries have no request to decompress."""
+CHANGES_GAME_DATA: Final = (
+    ledger.AssignPayment,
+    objects.BeginUndo,
+    objects.CallMethod,
+    objects.CallMethodIfExists,
+    objects.DeleteObject,
+    objects.PutObject,
+    players.ChangeRoles,
+    players.EraseUser,
+)
 
 
-def refuse_during_replay(group: Group) -> None:
+def refuse_during_replay(request: Request[object], group: Group) -> None:
     """Keep an operator from deciding on the backup's state.
 
     A pending entry would overwrite a new ban, and a new role would be recorded together with revoked ones.
     """
-    if group.core.ledger.is_replaying:
+    only_reads = isinstance(request, players.ChangeRoles) and not (request.add or request.remove)
+    if group.core.ledger.is_replaying and isinstance(request, CHANGES_GAME_DATA) and not only_reads:
         raise Retryable(f"the ledger is being applied after a restore; nothing was changed: {TRY_AGAIN}")
 
 
@@ -62,21 +77,25 @@ def _matches(request: ledger.ListLedger, entry: Entry) -> bool:
     # The number on a buyer's invoice is often not the key, but another field of the request.
     if not entry.is_payment or not entry.packed or (webhook := entry.details().webhook) is None:
         return False
-    return text in f"{webhook.target} {webhook.body.decode(errors='replace')}".lower()
+    sent = f"{webhook.target} {webhook.body.decode(errors='replace')}".lower()
+    spellings = (text, json.dumps(request.search)[1:-1], quote_plus(request.search))
+    return any(spelling.lower() in sent for spelling in spellings)
 
 
 def _assign(request: ledger.AssignPayment, group: Group, now: float) -> ledger.LedgerRow:
-    refuse_during_replay(group)  # a pending erasure may be about the recipient's name
     oid = parse_oid(request.oid)
     with group.event(now):
         return group.applying.assign(oid, request.user).describe(oid)
 
 
 def _get_status(request: ledger.GetReplayStatus, group: Group, now: float) -> ledger.ReplayStatus:
-    unapplied = group.store.count(OPEN)
-    if (progress := group.replayer.progress) is None:
-        return ledger.ReplayStatus(total=0, done=0, unapplied=unapplied)
-    return ledger.ReplayStatus(total=progress.total, done=progress.done, unapplied=unapplied)
+    progress = group.replayer.progress or Replay(total=0)
+    return ledger.ReplayStatus(
+        total=progress.total,
+        done=progress.done,
+        unapplied=group.store.count(OPEN),
+        is_enabled=group.core.ledger.is_enabled,
+    )
 
 
 HANDLERS: Final = (

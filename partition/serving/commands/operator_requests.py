@@ -83,6 +83,7 @@ def _parse(group: Group, command: str, arguments: Arguments) -> Request[object]:
     # Unknown arguments are ignored, so that a later release can add optional ones.
     request = parse_request(command, arguments, group=group.group, ignore_unknown=True)
     require_ownership(request, group)
+    ledger_requests.refuse_during_replay(request, group)
     return request
 
 
@@ -147,7 +148,6 @@ def _call_method_if_exists(
 def _run_internal(
     request: objects.CallMethod | objects.CallMethodIfExists, group: Group, now: float
 ) -> Outcome:
-    ledger_requests.refuse_during_replay(group)
     group.set_time(now)
     fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
     caller, me = operator(request.operator), parse_oid(request.oid)
@@ -318,8 +318,6 @@ def _list_player_objects(
 
 def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> players.UserRoles:
     add, remove = checked_roles(request.add), checked_roles(request.remove)
-    if add or remove:
-        ledger_requests.refuse_during_replay(group)
     group.set_time(now)
     group.change_roles(request.user, add, remove)
     oid = named_id("user", request.user)
@@ -331,7 +329,6 @@ def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> pla
 def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
     if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
-    ledger_requests.refuse_during_replay(group)
     with group.event(now):
         group.session_services.erasures.begin(request.user, request.operator)
     return Empty()

@@ -101,3 +101,17 @@ def test_a_thief_regains_no_session_device_password_or_code() -> None:
     game.guest = open_as(world, "thief")
     assert game.finish(code) != game.ann.user
     assert enter(world, "phone", "annika", NEW) == game.ann.user
+
+
+def test_undoing_a_restore_that_lacked_a_password_change_lets_no_thief_in() -> None:
+    game = Game()
+    world = game.world
+    enter(world, "thief", "annika")
+    backup = world.backup()
+    game.ask(game.ann, "change", old=PASSWORD, new=NEW)
+    before_restore = world.backup()
+    world.restore(backup, "all")
+    assert enter(world, "tablet", "annika") == game.ann.user
+    world.restore(before_restore)
+    assert not can_open(world, "thief", game.ann.user)
+    assert enter(world, "tablet", "annika", NEW) == game.ann.user

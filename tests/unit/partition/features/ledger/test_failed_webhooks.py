@@ -150,14 +150,14 @@ def test_an_erasure_leaves_only_the_keys() -> None:
 
 @pytest.mark.parametrize(
     ("arguments", "expected"),
-    [({"search": "P1"}, ["p1"]), ({"search": "in-77"}, ["p3"]), ({"user": "bob"}, ["p2", "p3", "p4"])],
+    [({"search": "P1"}, ["p1"]), ({"search": "nº-77"}, ["p3"]), ({"user": "bob"}, ["p2", "p3", "p4"])],
 )
 def test_support_finds_a_payment(arguments: dict, expected: list[str]) -> None:
     shop = Shop(partitions=1)
     shop.pay("p1")
     shop.pay("p2", "bob")
     shop.world.advance(37 * DAY_S)
-    shop.pay("p3", "bob", invoice="IN-77")
+    shop.pay("p3", "bob", invoice="Nº-77")
     shop.pay("p4", "bob", product="new")
     pages = [shop.command(ListLedger, 0, limit=1, **arguments)]
     while pages[-1]["next"]:

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from connserver import ClientError
+from connserver import ClientError, Context, Object, Plugin
 from connserver.cluster.admin_api.ledger import AssignPayment
 from connserver.cluster.admin_api.objects import CallMethod, RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser, KickUser
@@ -13,6 +13,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import even_groups
 from connserver.protocol.names import JUDGE
 from connserver.protocol.records import pack_record
+from connserver.testing import TestWorld
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
 from partition.features.ledger.merging import Merge
 from tests.unit.partition.features.ledger.game import DAY_S, Shop
@@ -171,6 +172,43 @@ def test_a_repeated_erasure_spares_the_next_player_with_that_name(path: str) -> 
     shop.world.login("annabel")
     shop.on_parked(RetryCall)
     assert shop.orders() == ["p2"]
+
+
+def test_a_decision_waits_for_the_code_that_knows_its_arguments() -> None:
+    def game(has_ranks: bool) -> list[Plugin]:
+        plugin = Plugin("game", f"1.{has_ranks:d}")
+
+        @plugin.kind("player", user=True)
+        class Player(Object):
+            rank: str = ""
+
+        if has_ranks:
+
+            @plugin.internal
+            def promote(ctx: Context, me: Player, rank: str = "admin") -> None:
+                me.rank = rank
+        else:
+
+            @plugin.internal
+            def promote(ctx: Context, me: Player) -> None:
+                me.rank = "admin"
+
+        @plugin.method("game.volunteer")
+        def volunteer(ctx: Context, me: Player) -> None:
+            me.rank = "tester"
+            ctx.record("access", "rank", promote, rank="tester")
+
+        return [plugin]
+
+    world = TestWorld(game(False))
+    ann = world.login("annabel")
+    backup = world.backup()
+    world.use(game(True))
+    ann.call("game.volunteer")
+    world.restore(backup)
+    assert world.fields(ann)["rank"] == "" and "no parameter rank" in world.parked[0].reason
+    world.use(game(True))
+    assert world.fields(ann)["rank"] == "tester" and not world.parked
 
 
 def test_a_replaced_secret_does_not_return() -> None:
