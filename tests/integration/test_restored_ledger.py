@@ -2,12 +2,14 @@
 
 import json
 import shutil
+from collections.abc import Iterator
+from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
-from tests.integration.test_restore import BACKUPS, PLAYERS, PLUGIN, Game, game  # noqa: F401
-from tests.support.cluster import wait_for
+from tests.support.cluster import PATIENT, new_cluster, wait_for
+from tests.support.restored_game import BACKUPS, PLAYERS, PLUGIN, Game
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -18,7 +20,14 @@ def pay(ctx, me: Player, request):
 """
 
 
-def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:  # noqa: F811
+@pytest.fixture
+def game() -> Iterator[Game]:
+    more = f"handler_timeout_ms = 5000\n{PATIENT}"
+    with new_cluster(nodes=1, groups=1, plugins=[Path("plugin")], more=more) as cluster:
+        yield Game(cluster)
+
+
+def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:
     def pay_all() -> None:
         for player in PLAYERS:
             body = json.dumps({"to": player, "id": f"order-{player}"}).encode()
@@ -39,7 +48,9 @@ def test_payments_outlast_a_restore_and_a_lost_disk(game: Game) -> None:  # noqa
 
     restore = "restore", "--before", "update", "--yes", "--leave-out"
     assert "one of: all, payment:/pay" in game.run(*restore, "payments", status=1)
-    assert "payment:/pay (5)" in game.run(*restore, entry["id"])
+    plan = game.run(*restore, entry["id"])
+    assert "payment:/pay (5)" in plan and "the ledger begins" not in plan
+    assert "not an entry's ID" in game.run("ledger", "assign", "order-bob", "--to", "bob", status=1)
     assert "dismissed" in game.run("ledger", "list", "--user", "bob")
     assert "bob has received" in game.run("ledger", "assign", entry["id"], "--to", "bob")
     assert "is applied" in game.run("ledger", "assign", entry["id"], "--to", "ann", status=1)

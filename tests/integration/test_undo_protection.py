@@ -26,9 +26,9 @@ from partition.objects.schema.masking import MASK
 from partition.testing import Client, TestWorld
 from tests.support.operator import operator
 from tests.support.recorded import reading
+from tests.support.retired_names import guild_game as retiring_game
 from tests.support.undo import Undos, moment, operated
 from tests.unit.connserver.parts.purchases.game import Game
-from tests.unit.partition.objects.test_retired_names import guild_game as retiring_game
 
 pytestmark = pytest.mark.integration
 

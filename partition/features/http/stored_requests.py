@@ -76,7 +76,15 @@ def stored_form(request: TrackedRequest, scope: str) -> Webhook:
             names.append(name)
     headers = {name: text for name, text in headers.items() if MARK in text or not _is_private_header(name)}
     verified = tuple(sorted(header.lower() for header in request.verified))
-    return Webhook(scope, request.method, target, headers, body, verified, tuple(names))
+    return Webhook(
+        scope=scope,
+        method=request.method,
+        target=target,
+        headers=headers,
+        body=body,
+        verified=verified,
+        secrets=tuple(names),
+    )
 
 
 def with_request(function: Callable[..., Any], webhook: Webhook) -> Callable[..., Any]:

@@ -18,7 +18,14 @@ from partition.features.http.answers import EMPTY_ANSWER, slot_of_request
 from partition.features.http.bad_input import TrackedRequest
 from partition.features.http.stored_requests import stored_form
 from partition.features.ledger.blanking import ERASED
-from partition.features.ledger.entries import DETAILS_RETENTION_S, Details, Entry, Slot, slot_of
+from partition.features.ledger.entries import (
+    CONSUMED_STATES,
+    DETAILS_RETENTION_S,
+    Details,
+    Entry,
+    Slot,
+    slot_of,
+)
 from partition.features.ledger.ledger import failed
 from partition.kernel.executor import NOT_RUN
 from partition.messages.callers import SYSTEM_CALLER, Caller
@@ -69,7 +76,7 @@ class Webhooks:
     def answer(self, slot: Slot) -> bytes | None:
         """Return the response for a duplicate, if the payment has been credited or given to someone else."""
         _, entry = self._ledger.find(slot)
-        if entry is None or entry.state not in ("applied", "moved"):
+        if entry is None or entry.state not in CONSUMED_STATES:
             return None
         return entry.response or EMPTY_ANSWER
 

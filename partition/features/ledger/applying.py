@@ -10,7 +10,7 @@ from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.protocol.records import replace
 from partition.features.core import Core
-from partition.features.ledger.entries import Details, Entry, slot_of_fact
+from partition.features.ledger.entries import OWED_STATES, Details, Entry, slot_of_fact
 from partition.features.ledger.recording import KICK
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import NOT_RUN, RequestMustWait
@@ -166,7 +166,7 @@ class Applying:
         entry = self._ledger.get(oid)
         if entry is None or not entry.is_payment:
             raise ValueError(f"{format_oid(oid)} is no payment; see `cs-cluster ledger list`")
-        if entry.state not in ("failed", "dismissed"):
+        if entry.state not in OWED_STATES:
             raise ValueError(f"this payment is {entry.state}, so it cannot be given to anybody again")
         if not entry.packed:
             raise ValueError(NO_DETAILS)

@@ -23,7 +23,14 @@ SETTLED: Final = "cs.ledger"
 KINDS: Final = (OPEN, EXPIRING, SETTLED)
 """An entry changes its kind, so that neither a starting worker nor an expiry reads the settled ones."""
 
-OPEN_STATES: Final = ("pending", "running", "failed")
+OPEN_STATES: Final[tuple[EntryState, ...]] = ("pending", "running", "failed")
+UNFINISHED_STATES: Final[tuple[EntryState, ...]] = ("pending", "running")
+IN_EFFECT_STATES: Final[tuple[EntryState, ...]] = ("applied", "running")
+OWED_STATES: Final[tuple[EntryState, ...]] = ("failed", "dismissed")
+CONSUMED_STATES: Final[tuple[EntryState, ...]] = ("applied", "moved")
+NOT_YET_APPLIED_STATES: Final[tuple[EntryState, ...]] = ("pending", "failed")
+WITHDRAWN_STATES: Final[tuple[EntryState, ...]] = ("dismissed", "erased")
+
 SLOT_IDS: Final = 8
 EXAMINED_ENTRIES: Final = 2_000
 MAX_SHOWN_CHARS: Final = 256

@@ -16,6 +16,7 @@ from partition.features.ledger.entries import (
     EXPIRING,
     KINDS,
     OPEN,
+    OWED_STATES,
     Entry,
     Slot,
     entries_in,
@@ -140,7 +141,7 @@ class Ledger:
         if former is not None and former.state == "moved" and not placed.is_assigned:
             return  # its provider has sent it again, and an operator has given that copy to another player
         # An operator's request replaces an attempt without effect. A provider's retry changes nothing.
-        has_no_effect = former is not None and former.state in ("failed", "dismissed", "moved")
+        has_no_effect = former is not None and (former.state in OWED_STATES or former.state == "moved")
         if former is None or (has_no_effect and entry.state == "pending"):
             self.put(oid, entry)
 

@@ -14,7 +14,16 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid, object_id
 from connserver.protocol.records import pack_record, replace
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
-from partition.features.ledger.entries import KINDS, Entry, entries_in, entry_ids
+from partition.features.ledger.entries import (
+    IN_EFFECT_STATES,
+    KINDS,
+    NOT_YET_APPLIED_STATES,
+    OWED_STATES,
+    WITHDRAWN_STATES,
+    Entry,
+    entries_in,
+    entry_ids,
+)
 from partition.features.ledger.ledger import failed
 from partition.features.ledger.replay import Replay, ReplayPage, replay_images
 from partition.kernel.system_objects import records_in
@@ -86,14 +95,14 @@ class Merge:
     def _merge_decision(self, later: _Stored) -> None:
         oid, entry = later
         known = self._entries.get(entry.key)
-        if entry.state in ("dismissed", "erased"):
+        if entry.state in WITHDRAWN_STATES:
             # The backup keeps a version that is in effect there. A repeated erasure removes it.
-            if known is None or known.entry.state in ("pending", "failed"):
+            if known is None or known.entry.state in NOT_YET_APPLIED_STATES:
                 self._put(oid, entry)
             return
         if known is not None and known.entry.at > entry.at:
             return
-        if known is not None and known.entry.at == entry.at and known.entry.state in ("applied", "running"):
+        if known is not None and known.entry.at == entry.at and known.entry.state in IN_EFFECT_STATES:
             return
         if known is not None and known.entry.state == "applied" and self._select(oid, entry):
             return  # the earlier decision stays in effect, and a further restore needs its entry
@@ -110,7 +119,7 @@ class Merge:
             self._await_move(known, later)
             return
         has_begun = best_known is not None and best_known.entry.has_begun
-        if best_known is not None and best_known.entry.state in ("applied", "running"):
+        if best_known is not None and best_known.entry.state in IN_EFFECT_STATES:
             # The backup has its effects, or the calls that complete them.
             oid, holder = best_known
             if not newest.entry.is_unproven:
@@ -138,7 +147,7 @@ class Merge:
         """Return a payment's entry for game data in which it has not begun."""
         if payment.state == "moved":  # the later data ends between the two halves of a move
             return failed(replace(payment, successor=0), _INTERRUPTED)
-        if payment.state in ("failed", "dismissed"):
+        if payment.state in OWED_STATES:
             return payment
         if payment.is_anonymous and payment.target in self._erased:
             return replace(payment, state="applied")  # its goods would be erased too

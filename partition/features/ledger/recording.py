@@ -7,7 +7,14 @@ from typing import Final
 from connserver.cluster.admin_api.ledger import EntryType
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.records import replace
-from partition.features.ledger.entries import PSEUDONYM_RETENTION_S, Details, Entry, slot_of_fact
+from partition.features.ledger.entries import (
+    CONSUMED_STATES,
+    PSEUDONYM_RETENTION_S,
+    UNFINISHED_STATES,
+    Details,
+    Entry,
+    slot_of_fact,
+)
 from partition.features.ledger.ledger import Ledger
 from partition.kernel.handlers.causes import is_payment
 from partition.kernel.handlers.effects import RecordFact
@@ -84,10 +91,10 @@ class Recording:
         oid, former = ledger.find(slot)
         if former is not None and entry.is_payment:
             # A payment that was waiting or listed has arrived by another way, such as a store's report.
-            if former.state not in ("applied", "moved"):
+            if former.state not in CONSUMED_STATES:
                 ledger.succeed(oid, former)
             return
-        is_replayed = former is not None and former.state in ("pending", "running")
+        is_replayed = former is not None and former.state in UNFINISHED_STATES
         if is_replayed and entry.source != OPERATOR:
             return  # restored calls and timers act on the past, and must not displace a later decision
         ledger.succeed(oid, replace(entry, key=slot.key, at=ledger.next_time(former)))

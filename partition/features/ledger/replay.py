@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, Groups, object_id
 from connserver.protocol.records import pack_record
+from partition.features.ledger.entries import UNFINISHED_STATES
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, ReplayEnded
@@ -163,7 +164,7 @@ class Replayer:
         self._asked = 0
         self._applying.start(order.entry, self._core.ticks.crash_guard)
         entry = self._ledger.get(order.entry)
-        has_ended = entry is None or entry.state not in ("pending", "running")
+        has_ended = entry is None or entry.state not in UNFINISHED_STATES
         if not has_ended:
             self._asked = order.entry
         self._router.send_volatile(0, EntryStatus(order.entry, has_ended))

@@ -5,8 +5,21 @@ import json
 import zlib
 from typing import Any
 
-from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, parts, secret
+from connserver import (
+    ClientError,
+    Context,
+    HttpRequest,
+    HttpResponse,
+    Object,
+    Plugin,
+    Refused,
+    Reply,
+    parts,
+    secret,
+)
+from connserver.cluster.admin_api.objects import CallMethod
 from connserver.protocol.ids import format_oid, named_id, parse_oid
+from connserver.protocol.names import JUDGE
 from connserver.testing import TestWorld
 from partition.features.ledger.entries import Entry, entries_in
 from partition.serving.commands.operator_requests import operate
@@ -140,3 +153,15 @@ class Shop:
     def on_parked(self, request: Any, index: int = 0, **arguments: Any) -> Any:
         oid = self.world.parked[index].call
         return self.command(request, parse_oid(oid), oid=oid, **arguments)
+
+
+def ban(shop: Shop, user: str, for_s: float | None = None) -> None:
+    shop.on_user(CallMethod, user, method=f"game.mod.{JUDGE}", fields={"penalty": "ban", "for_s": for_s})
+
+
+def login(shop: Shop, user: str) -> str:
+    try:
+        shop.world.login(user).call("logout")
+    except ClientError as error:
+        return error.code
+    return "ok"

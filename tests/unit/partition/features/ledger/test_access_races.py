@@ -4,8 +4,7 @@ import pytest
 
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser
 from connserver.errors import Retryable
-from tests.unit.partition.features.ledger.game import Shop
-from tests.unit.partition.features.ledger.test_replay import ban, login
+from tests.unit.partition.features.ledger.game import Shop, ban, login
 
 
 def test_operators_cannot_decide_during_a_replay() -> None:

@@ -5,30 +5,17 @@ from random import Random
 
 import pytest
 
-from connserver import ClientError, Context, Object, Plugin
+from connserver import Context, Object, Plugin
 from connserver.cluster.admin_api.ledger import AssignPayment
-from connserver.cluster.admin_api.objects import CallMethod, RetryCall
+from connserver.cluster.admin_api.objects import RetryCall
 from connserver.cluster.admin_api.players import ChangeRoles, EraseUser, KickUser
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import even_groups
-from connserver.protocol.names import JUDGE
 from connserver.protocol.records import pack_record
 from connserver.testing import TestWorld
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
 from partition.features.ledger.merging import Merge
-from tests.unit.partition.features.ledger.game import DAY_S, Shop
-
-
-def ban(shop: Shop, user: str, for_s: float | None = None) -> None:
-    shop.on_user(CallMethod, user, method=f"game.mod.{JUDGE}", fields={"penalty": "ban", "for_s": for_s})
-
-
-def login(shop: Shop, user: str) -> str:
-    try:
-        shop.world.login(user).call("logout")
-    except ClientError as error:
-        return error.code
-    return "ok"
+from tests.unit.partition.features.ledger.game import DAY_S, Shop, ban, login
 
 
 def test_payments_keep_their_order_across_groups_and_crashes() -> None:
