@@ -137,6 +137,9 @@ class WholeCheckers(Checkers):
                 self._only(("room", fields["room"], fields["seq"]), folded.op, fields["body"])
                 if fields["seq"] > 1 and ("room", fields["room"], fields["seq"] - 1) not in self._once:
                     self.violation(f"g{group} op {folded.op}: a room's seq {fields['seq']} leaves one out")
+            case "cs.room.event":  # it can be erased in the entry that first stores it
+                self._follow_history(fields["room"], image.oid // ROOM_HISTORY)
+                self._once.setdefault(("room", fields["room"], fields["seq"]), (folded.op, fields["body"]))
             case "cs.outbox":
                 folded.sent[fields["target"]] = fields["last"]
             case "cs.cursor":
