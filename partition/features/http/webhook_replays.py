@@ -7,7 +7,6 @@ are where a game rejects old signatures.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from connserver.errors import ClientError
@@ -82,12 +81,21 @@ class WebhookReplays:
         if not entry.reference:
             raise ValueError(f"the `key` function has failed on this request; correct it, and {RETRY}")
         if not entry.target:
-            with suppress(ClientError):
-                name = self._select(route, webhook).get("name")
-                raise ValueError(f"`on` now finds {name}, whom a later attempt may have credited; {RETRY}")
+            self._require_rejection(route, webhook)
         if user != entry.target and self._answers.find(entry.slot(oid)) is not None:
             raise ValueError(f"a part of this payment has reached {entry.name}; {RETRY}")
         return slot_of_webhook(webhook.scope, user, entry.reference)
+
+    def _require_rejection(self, route: HttpRoute, webhook: Webhook) -> None:
+        """Raise ValueError if another attempt by the provider could credit a request that was rejected."""
+        try:
+            name = self._select(route, webhook).get("name", "")
+            target_of(self._core.plugins, route, name)
+        except ClientError as error:
+            if error.error == "timeout":
+                raise ValueError(f"`key` or `on` has timed out, and may yet find a player; {RETRY}") from None
+            return
+        raise ValueError(f"`on` now finds {name}, whom a later attempt may have credited; {RETRY}")
 
     def _route_of(self, entry: Entry, webhook: Webhook) -> HttpRoute:
         """Find the route by its path, or else by the scope that it has kept when it was moved."""
