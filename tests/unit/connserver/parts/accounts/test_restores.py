@@ -111,6 +111,7 @@ def test_undoing_a_restore_that_lacked_a_password_change_lets_no_thief_in() -> N
     game.ask(game.ann, "change", old=PASSWORD, new=NEW)
     before_restore = world.backup()
     world.restore(backup, "all")
+    world.advance(3)
     assert enter(world, "tablet", "annika") == game.ann.user
     world.restore(before_restore)
     assert not can_open(world, "thief", game.ann.user)

@@ -14,6 +14,7 @@ from connserver.protocol.ids import even_groups
 from connserver.protocol.records import pack_record
 from connserver.testing import TestWorld
 from partition.features.administration.plugin_secrets import SECRETS_LOCAL, EncryptedSecret, StoredSecrets
+from partition.features.ledger.entries import Entry, entries_in
 from partition.features.ledger.merging import Merge
 from tests.unit.partition.features.ledger.game import DAY_S, Shop, ban, login
 
@@ -196,6 +197,20 @@ def test_a_decision_waits_for_the_code_that_knows_its_arguments() -> None:
     assert world.fields(ann)["rank"] == "" and "no parameter rank" in world.parked[0].reason
     world.use(game(True))
     assert world.fields(ann)["rank"] == "tester" and not world.parked
+
+
+@pytest.mark.parametrize(
+    ("unchanged", "later"),
+    [
+        (Entry(key=1, at=1), Entry(key=2, at=2, state="moved", successor=1)),
+        (Entry(key=1, at=1, type="erasure", target=7), Entry(key=2, at=2, target=7)),
+    ],
+    ids=["moved", "erased"],
+)
+def test_an_unchanged_entry_can_settle_a_later_payment(unchanged: Entry, later: Entry) -> None:
+    backup = [unchanged.image(16)]
+    changes = Merge(backup, [*backup, later.image(32)], ()).changes(even_groups(1))
+    assert list(entries_in(changes)) == [(32, later)]
 
 
 def test_a_replaced_secret_does_not_return() -> None:
