@@ -93,7 +93,9 @@ class Blanking:
 def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
     """Whether an entry belongs to a player who took the login name after an erasure that is repeated."""
     is_replay = erasure.state == "running" or entry.state == "pending"
-    return is_replay and entry.at > erasure.at
+    # A backup's unfinished erasure also meets the payments that have failed since it ended.
+    is_undelivered = entry.is_payment and entry.state in ("failed", "dismissed") and not entry.has_begun
+    return (is_replay or is_undelivered) and entry.at > erasure.at
 
 
 def _without_request(payment: Entry) -> Entry:

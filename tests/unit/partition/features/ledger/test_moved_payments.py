@@ -4,6 +4,7 @@ import pytest
 
 from connserver.cluster.admin_api.ledger import AssignPayment
 from connserver.cluster.admin_api.objects import RetryCall
+from connserver.cluster.admin_api.players import EraseUser
 from connserver.protocol.ids import even_groups
 from partition.features.ledger.entries import Entry, entries_in
 from partition.features.ledger.merging import Merge
@@ -52,3 +53,17 @@ def test_a_timeout_does_not_show_that_a_request_names_no_player() -> None:
         assert shop.pay("p1") == 503
         with pytest.raises(ValueError, match="timed out"):
             shop.on_parked(AssignPayment, user="bob")
+
+
+def test_a_backups_unfinished_erasure_leaves_a_later_payment_assignable() -> None:
+    shop = Shop()
+    with shop.world.faults(errors=1.0, only="game.mod.clean") as injected:
+        shop.on_user(EraseUser, "annabel")
+    assert injected
+    backup = shop.world.backup()
+    shop.world.advance(120)
+    assert shop.pay("p1") == 404
+    shop.world.restore(backup)
+    shop.world.advance(120)
+    shop.on_parked(AssignPayment, user="bob")
+    assert shop.orders("bob") == ["p1"]
