@@ -60,6 +60,10 @@ class Updates(Feature):
         self._is_busy = False
         self._occasional = cycle(OCCASIONAL)
 
+    def inherit(self, former: Updates) -> None:
+        """A backup can be from the middle of a canary, which `repair` then has to finish."""
+        self.has_steps = former.has_steps
+
     def prepare(self) -> None:
         self._write(self.run.players[0], TWINS)
         self.run.players[0].ask("updates.release_wisps")
