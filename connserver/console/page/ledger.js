@@ -27,7 +27,7 @@ const rowOf = (entry, refresh) => ({
     entry.user ? html`<a href=${to(["players", entry.user])}>${entry.user}</a>` : entry.object_name || entry.object,
     entry.reference,
     entry.problem ? `${entry.state}: ${entry.problem}` : entry.state,
-    isOwed(entry) && html`<${Assign} entry=${entry} refresh=${refresh} />`,
+    isOwed(entry) && entry.object && html`<${Assign} entry=${entry} refresh=${refresh} />`,
   ],
 });
 

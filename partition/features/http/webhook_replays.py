@@ -7,7 +7,7 @@ are where a game rejects old signatures.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from connserver.errors import ClientError
 from connserver.protocol.records import replace
@@ -61,41 +61,27 @@ class WebhookReplays:
 
     def _readdress(self, oid: int, entry: Entry, webhook: Webhook, route: HttpRoute) -> None:
         """Ask `key` and `on` about a request that they have rejected, because new code may accept it."""
-        selection = self._select(route, webhook)
+        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
+        selection = select(self._core, choose)
         name = selection.get("name", "")
         target = target_of(self._core.plugins, route, name) if name else 0
         slot = slot_of_webhook(webhook.scope, target, selection["key"])
         successor = replace(entry, target=target, name=name, reference=selection["key"])
         self._core.ledger.move(oid, entry, slot, successor)
 
-    def _select(self, route: HttpRoute, webhook: Webhook) -> dict[str, Any]:
-        choose = replace(route.choose, function=with_request(route.choose.function, webhook))
-        return select(self._core, choose)
-
     def slot_for_user(self, oid: int, entry: Entry, webhook: Webhook, user: int) -> Slot:
         """Return the slot that a request would have if it named this user. ValueError if it cannot."""
-        route = self._route_of(entry, webhook)
-        cls = route.run.signature.me
+        cls = self._route_of(entry, webhook).run.signature.me
         if cls is None or not issubclass(self._core.plugins.kind_of_user().cls, cls):
             raise ValueError(f"the handler of {entry.source} does not run on a player; {RETRY}")
-        if not entry.reference:
-            raise ValueError(f"the `key` function has failed on this request; correct it, and {RETRY}")
-        if not entry.target:
-            self._require_rejection(route, webhook)
+        if not entry.target:  # keys count per player, so a later attempt could credit another one too
+            raise ValueError(
+                "`key` or `on` has failed on this request; correct that, if need be with a name that no "
+                f"player has, and first {RETRY}"
+            )
         if user != entry.target and self._answers.find(entry.slot(oid)) is not None:
             raise ValueError(f"a part of this payment has reached {entry.name}; {RETRY}")
         return slot_of_webhook(webhook.scope, user, entry.reference)
-
-    def _require_rejection(self, route: HttpRoute, webhook: Webhook) -> None:
-        """Raise ValueError if another attempt by the provider could credit a request that was rejected."""
-        try:
-            name = self._select(route, webhook).get("name", "")
-            target_of(self._core.plugins, route, name)
-        except ClientError as error:
-            if error.error == "timeout":
-                raise ValueError(f"`key` or `on` has timed out, and may yet find a player; {RETRY}") from None
-            return
-        raise ValueError(f"`on` now finds {name}, whom a later attempt may have credited; {RETRY}")
 
     def _route_of(self, entry: Entry, webhook: Webhook) -> HttpRoute:
         """Find the route by its path, or else by the scope that it has kept when it was moved."""

@@ -116,9 +116,6 @@ class Orders(Feature):
     @action(3, blocks=True)
     def assign(self, turn: Turn) -> None:
         rows = self._listed()
-        if any(step.action == "handlers.fail" for step in self.run.plan.steps):
-            # The server takes an `on` that raises twice for one that rejects all of the provider's retries.
-            rows = [row for row in rows if row.user]
         if rows and not turn.player.is_erasable:
             ledger.assign_payment(self.admin, turn.pick(rows).call, turn.player.name)
             self.world.coverage["payments_assigned"] += 1

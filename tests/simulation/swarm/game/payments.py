@@ -58,7 +58,7 @@ def take_step(ctx: Context, holder: Player | Vault, order: dict[str, Any], step:
     stamp(holder, f"{order['key']}.{step}")
 
 
-@plugin.http("POST", "/order", on=lambda request: request.json()["user"], key=signed_key)
+@plugin.http("POST", "/order", on=lambda request: request.json()["user"] or "unknown", key=signed_key)
 def take_order(ctx: Context, me: Player, request: HttpRequest) -> Reply | None:
     order = request.json()
     take_step(ctx, me, order, "paid")

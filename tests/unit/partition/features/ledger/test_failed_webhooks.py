@@ -58,23 +58,22 @@ def test_new_code_finds_the_player_of_a_rejected_request(provider_is_first: bool
     assert shop.pay("p1", None, buyer="bob") == shop.pay("p1", None, buyer="bob") == 400
     shop.on_parked(RetryCall)
     assert len(shop.world.parked) == 1
+    with pytest.raises(ValueError, match="`on` has failed"):
+        shop.on_parked(AssignPayment, user="annabel")
     shop.player_field = "buyer"
     if provider_is_first:
         shop.pay("p1", None, buyer="bob")
-    with pytest.raises(ValueError, match="now finds bob"):
-        shop.on_parked(AssignPayment, user="annabel")
     shop.on_parked(RetryCall)
     assert shop.orders("bob") == ["p1"] and not shop.world.parked
 
 
-@pytest.mark.parametrize("player", ["ghost", None])
-def test_an_assigned_payment_counts_once(player: str | None) -> None:
+def test_an_assigned_payment_counts_once() -> None:
     shop = Shop()
-    shop.pay("p1", player)
+    shop.pay("p1", "ghost")
     for step in shop.world.steps_of(lambda: shop.on_parked(AssignPayment, user="bob")):
         assert shop.orders("bob") == ["p1"], step
     shop.world.login("ghost")
-    shop.pay("p1", player)
+    shop.pay("p1", "ghost")
     shop.pay("p1", "bob")
     assert (shop.orders("bob"), shop.orders("ghost"), shop.world.parked) == (["p1"], [], [])
 

@@ -47,14 +47,6 @@ def test_the_retry_of_a_rejected_request_does_not_take_back_an_assignment() -> N
     assert (shop.orders("bob"), shop.orders("ghost"), shop.world.parked) == (["p1"], [], [])
 
 
-def test_a_timeout_does_not_show_that_a_request_names_no_player() -> None:
-    shop = Shop()
-    with shop.world.faults(timeouts=1.0):
-        assert shop.pay("p1") == 503
-        with pytest.raises(ValueError, match="timed out"):
-            shop.on_parked(AssignPayment, user="bob")
-
-
 def test_a_backups_unfinished_erasure_leaves_a_later_payment_assignable() -> None:
     shop = Shop()
     with shop.world.faults(errors=1.0, only="game.mod.clean") as injected:
