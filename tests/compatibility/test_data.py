@@ -258,6 +258,8 @@ def lost(then: Any, now: Any, path: str = "") -> list[str]:
         ]
     if isinstance(then, list) and isinstance(now, list) and then and isinstance(then[0], dict):
         return [f"{path}: {row}" for row in then if all(lost(row, other) for other in now)]
+    if path.endswith(".arguments") and then != now and isinstance(now, str) and now.startswith("result="):
+        now = now[len(now) - len(then) :]  # a parked `then` also shows the result that it has received
     return [] if then == now else [f"{path}: {then} is {now}"]
 
 

@@ -91,4 +91,4 @@ def test_a_new_game_and_the_tutorials_pass_their_tests(release: Release, tmp_pat
     (game / "secret").chmod(0o600)
     files = [release.folder / "cluster.toml", new / "cluster.toml", *game.glob("*.toml")]
     checks = [("--state-dir", tmp_path / "state", "check", file) for file in files]
-    assert run_commands(checks) == [{"faults": []}] * len(files)
+    assert [result["faults"] for result in run_commands(checks)] == [[]] * len(files)

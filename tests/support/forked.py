@@ -109,6 +109,11 @@ def run_command(
         process = Forked(COMMAND, arguments, streams, environment=environment)
         try:
             status = process.wait(timeout_s)
+        except AssertionError as timeout:
+            for stream in (printed, errors):
+                stream.seek(0)
+                timeout.add_note(stream.read())
+            raise
         finally:
             process.kill()
         printed.seek(0)

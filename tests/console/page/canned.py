@@ -112,6 +112,8 @@ class CannedConsole:
             self.role
         ]
         viewing = [name for name in ANSWERS if name not in (*HARMFUL, *HARMLESS)]
+        if self.role == "viewer":
+            viewing.remove("ledger.list")
         return [{"name": name, "harms": name in HARMFUL} for name in (*viewing, *changing)]
 
     def close(self) -> None:
