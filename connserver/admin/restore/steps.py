@@ -11,7 +11,7 @@ from connserver.admin.backup.restore import read_marker
 from connserver.admin.client import Admin
 from connserver.admin.host.database import is_running
 from connserver.admin.host.last_copy import protect_last_copies
-from connserver.admin.host.readiness import processes_of
+from connserver.admin.host.readiness import NO_ANSWER, processes_of
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.tasks import HostTask, Work, run_detached
 from connserver.admin.operations import Progress, audited
@@ -32,6 +32,7 @@ from connserver.admin.restore.runner import Runner
 from connserver.admin.restore.saving import Heads, log_heads, save_present
 from connserver.admin.restore.switch import conclude, is_leader, load, present_id, settle
 from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.status import Status
 from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
@@ -46,6 +47,7 @@ STEPS: Final = (
 )
 CHECK, STOP, SAVE, LOAD, START = range(1, len(STEPS) + 1)
 SERVED_TIMEOUT_S: Final = 600
+REPORT_INTERVAL_S: Final = 30
 POLL_INTERVAL_S: Final = 0.3
 SUPERSEDED: Final = "another restore has taken over; see `cs-cluster status`, and restore again if needed"
 
@@ -168,20 +170,35 @@ def _start(runner: Runner, task: HostTask) -> None:
 def wait_until_served(config: ClusterConfig, progress: Progress) -> None:
     """Wait for the groups and this machine's gateways after a start. Raises ClusterError."""
     locations = Locations(config)
+    report_at_s = REPORT_INTERVAL_S
     with Admin(config, locations, lazy=True) as admin:
-        for _ in attempts(admin.clock, SERVED_TIMEOUT_S, POLL_INTERVAL_S):
+        for left_s in attempts(admin.clock, SERVED_TIMEOUT_S, POLL_INTERVAL_S):
             if not is_running(config):
                 break
-            if (status := try_status(admin)) is None:
-                continue
-            ready = sum(group.state == "ready" for group in status.groups)
-            progress.show(f"{ready} of {len(status.groups)} groups are served")
-            has_begun = read_marker(locations.cluster_dir)[1] is None
-            own = [each for node in config.host_nodes for each in processes_of(status, node.name)]
-            is_reachable = all(each.state == "ready" for each in own if each.role == "gateway")
-            if has_begun and own and is_reachable and ready == len(status.groups):
+            if (status := try_status(admin)) is not None:
+                ready = sum(group.state == "ready" for group in status.groups)
+                progress.show(f"{ready} of {len(status.groups)} groups are served")
+            if not (obstacle := _why_not_served(config, locations, status)):
                 return
+            if SERVED_TIMEOUT_S - left_s >= report_at_s:
+                progress.say(f"Still waiting: {obstacle}")
+                report_at_s += REPORT_INTERVAL_S
     raise ClusterError(
         "the game data is restored, but the game is not served yet; see `cs-cluster status` and `cs-cluster "
         "logs`. `cs-cluster restore --before restore` returns to the former data"
     )
+
+
+def _why_not_served(config: ClusterConfig, locations: Locations, status: Status | None) -> str:
+    if status is None:
+        return NO_ANSWER
+    for group in status.groups:
+        if group.state != "ready":
+            return f"group {group.id} is {group.state}: {group.reason}".removesuffix(": ")
+    own = [each for node in config.host_nodes for each in processes_of(status, node.name)]
+    for process in own:
+        if process.role == "gateway" and process.state != "ready":
+            return f"{process.name} is {process.state}: {process.reason}".removesuffix(": ")
+    if read_marker(locations.cluster_dir)[1] is not None:
+        return "the supervisor has not started all groups from the database"
+    return "" if own else "this machine's processes are not known yet"
