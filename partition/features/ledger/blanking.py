@@ -14,6 +14,7 @@ from partition.features.ledger.entries import (
     DETAILS_RETENTION_S,
     EXPIRING,
     OPEN,
+    OWED_STATES,
     PSEUDONYM_RETENTION_S,
     Entry,
     entries_in,
@@ -94,7 +95,7 @@ def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
     """Whether an entry belongs to a player who took the login name after an erasure that is repeated."""
     is_replay = erasure.state == "running" or entry.state == "pending"
     # A backup's unfinished erasure also meets the payments that have failed since it ended.
-    is_undelivered = entry.is_payment and entry.state in ("failed", "dismissed") and not entry.has_begun
+    is_undelivered = entry.is_payment and entry.state in OWED_STATES and not entry.has_begun
     return (is_replay or is_undelivered) and entry.at > erasure.at
 
 
