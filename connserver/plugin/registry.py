@@ -155,7 +155,7 @@ class Plugin:
         * `fixed`: options that give the stored fields their meaning, such as `{"lowest": True}`. A plugin
           that changes one is rejected while objects of this kind exist.
         * `reuse_names`: with False, the [name of a deleted object](objects.md#deleted-names) cannot be used
-          again, so old references never reach a namesake. Use it for guilds.
+          again, so old references never reach a new object. Use it for guilds.
         """
         source = caller()
         if undo not in get_args(UndoPolicy):

@@ -10,7 +10,7 @@ from partition.objects.retired_names import RETIRED_NAME, retired_name_id
 
 
 def retire_name(objects: SystemObjects, dispatcher: BaseDispatcher, deleted: Image) -> None:
-    """Record the deletion of a named object, if its kind forbids namesakes."""
+    """Record the deletion of a named object, if its kind forbids reusing names."""
     kind = dispatcher.plugins.kinds.of_image(deleted)
     if kind is not None and not kind.reuse_names and local_of(deleted.oid) >= FIRST_NAMED_LOCAL:
         objects.write(retired_name_id(deleted.oid), RETIRED_NAME, {})

@@ -1,7 +1,7 @@
 """The names that a kind with `reuse_names=False` has used up.
 
-An ID is the hash of a name, so a namesake would receive all references and calls meant for a deleted
-object. The deletion therefore leaves an empty record in its partition. The record's ID follows from that of
+An ID is the hash of a name, so a new object would get the references and calls for a deleted one of that
+name. The deletion therefore leaves an empty record in its partition. The record's ID follows from that of
 the object: it holds no name that an erasure would have to remove, and outlasts a rename of the kind. It is
 never deleted, and has no effect while an undo has brought the object back.
 """

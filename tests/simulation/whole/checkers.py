@@ -150,7 +150,7 @@ class WholeCheckers(Checkers):
                 folded.had[fields["source"]] = fields["number"]
 
     def _follow_history(self, room: int, block: int) -> None:
-        """Forget the events of an ended room. Its namesake counts from 1, in another block of IDs."""
+        """Forget the events of an ended room. A recreated one counts from 1, in another block of IDs."""
         if self._histories.get(room, block) != block:
             self._once = {key: known for key, known in self._once.items() if key[:2] != ("room", room)}
         self._histories[room] = block

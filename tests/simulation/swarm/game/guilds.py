@@ -39,7 +39,7 @@ def plunder(ctx: Context, me: Player, guild: Guild, key: str, dice: int) -> None
 
 @plugin.kind("dynasty" if "names" in EDITS else "house", reuse_names=False)
 class House(Object):
-    """A guild whose name is used once. A namesake would repeat the stamp of its founding."""
+    """A guild whose name is used once. Reusing it would repeat the stamp of its founding."""
 
     is_founded: bool = False
 
