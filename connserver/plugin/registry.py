@@ -106,6 +106,7 @@ class Plugin:
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
         self.new_features: list[str] = []  # what its parts do that release 0.4.0 cannot
         self.newest_features: list[str] = []  # what they do that 0.5.0 cannot
+        self.level_10_features: list[str] = []  # what they do that 0.7.0 cannot
         self.folder = ""  # set by the loader
         self.package: PluginPackage | None = None  # set by the loader
         self.source = caller()
@@ -235,7 +236,8 @@ class Plugin:
         one, named `"match:…"`. Joining an explicit name such as `"match:friends"` always leads to that room,
         and matchmaking never sends anyone there. A user who is already in a room of this kind, perhaps in
         another tab, returns to it. If `on_join` refuses a user sent by matchmaking, matchmaking tries the
-        next room.
+        next room, and creates one after eight refusals. Rooms never merge, so to match by a range, such as
+        of levels, use [`Ranked`](../ranked.md#matching-by-level) instead.
 
         A room starts (`on_start`) when it is full, or once `wait_s` has elapsed since the first join and the
         minimum number of members is present. Members who are disconnected at that point are removed first.

@@ -222,6 +222,8 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     """By plugin, something that its parts do and release 0.4.0 cannot."""
     newest_features: dict[str, str] = field(default_factory=dict)
     """By plugin, something that its parts do and release 0.5.0 cannot."""
+    level_10_features: dict[str, str] = field(default_factory=dict)
+    """By plugin, something that its parts do and release 0.7.0 cannot."""
     warnings: list[str] = field(default_factory=list)
     """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
     rules: dict[str, tuple[Rule, ...]] = field(default_factory=dict)

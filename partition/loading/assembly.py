@@ -113,6 +113,8 @@ def _build(
             table.new_features[plugin.name] = plugin.new_features[0]
         if plugin.newest_features:
             table.newest_features[plugin.name] = plugin.newest_features[0]
+        if plugin.level_10_features:
+            table.level_10_features[plugin.name] = plugin.level_10_features[0]
         table.conversions[plugin.name] = Conversions(is_legacy=plugin.name in legacy)
         with table.conversions[plugin.name].applied():
             for declared in plugin.kinds:

@@ -271,6 +271,7 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
         FeatureLevel.RESTORES: {
             name: f"plugin {name} declares an edition" for name, rules in table.rules.items() if rules
         }
+        | table.level_10_features
         | {kind.plugin: f"kind {kind.name} has reuse_names=False" for kind in kinds if not kind.reuse_names},
     }
     return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}

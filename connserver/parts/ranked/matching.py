@@ -4,31 +4,41 @@ Each party, the longest-waiting first, is the *anchor* of an attempt to fill a m
 inside its window. Only the anchor's window counts. If all had to agree, an outlier would starve in a busy
 queue, where nobody else waits long enough for a wide window.
 
+A window compares means, and reaches to both sides. `max_gap` is stricter: all players of a match must lie in
+one *band*, which reaches from some player's rating, its *floor*, to `max_gap` above that.
+
 Parties that are in *conflict*, because of a block, never share a match. Finding a set without conflicts is
 the independent set problem, so the search is greedy, and can miss a match of more than two parties.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from functools import cache, lru_cache
-from itertools import combinations
+from itertools import combinations, islice
 from math import inf
 from typing import Final, NamedTuple
 
 BALANCING_ROUNDS: Final = 4
+MAX_BANDS: Final = 4
+"""How many full bands an anchor tries. One fails only because of conflicts, or a window below `max_gap`."""
 
 
 class Party(NamedTuple):
-    """Players who stay together. `rating` is their mean, and `window` the difference that they accept."""
+    """Players who stay together. `rating` is their mean, and `window` the difference that they accept.
+
+    `lowest` and `highest` are the ratings of single players, which matter only with a `max_gap`.
+    """
 
     rating: float
     since: float
     size: int
     window: float
     ticket: int
+    lowest: float = 0.0
+    highest: float = 0.0
 
 
 Team = list[Party]
@@ -45,7 +55,11 @@ class Pool:
         teams: int,
         team_size: int,
         conflicts: Mapping[int, Set[int]] | None = None,
+        max_gap: float = inf,
     ) -> None:
+        self._max_gap = max_gap
+        self._floors = sorted({party.lowest for party in parties})
+        self._band_counts: dict[float, tuple[int, ...]] = {}
         self._conflicts = conflicts or {}
         self._teams = teams
         self._team_size = team_size
@@ -62,6 +76,7 @@ class Pool:
                 for party in (party for team in teams for party in team):
                     matched.add(party.ticket)
                     self._by_size[party.size].remove(party)
+                self._band_counts.clear()
                 yield _balance(teams)
 
     def highest(self) -> list[Party]:
@@ -72,6 +87,46 @@ class Pool:
         return self._teams * (self._team_size // size)
 
     def _match(self, anchor: Party) -> list[Team]:
+        if self._max_gap == inf:
+            return self._match_in_window(anchor)
+        floors = list(islice(self._full_bands(anchor), MAX_BANDS))
+        if not floors:
+            return []
+        teams = self._match_in_window(anchor)
+        if not teams or _gap(teams) <= self._max_gap:
+            return teams
+        # The nearest parties are too far from each other, as 7 and 13 are around an anchor of 10.
+        for floor in floors:
+            band = Pool(self._band(floor), self._teams, self._team_size, self._conflicts)
+            if teams := band._match_in_window(anchor):
+                return teams
+        return []
+
+    def _full_bands(self, anchor: Party) -> Iterator[float]:
+        """Yield the floors of the bands that contain the anchor, and enough parties for a match."""
+        for floor in reversed(self._floors[: bisect_right(self._floors, anchor.lowest)]):
+            if anchor.highest - floor > self._max_gap:
+                return
+            if _pack(self._count_band(floor), anchor.size, self._teams):
+                yield floor
+
+    def _count_band(self, floor: float) -> tuple[int, ...]:
+        if floor not in self._band_counts:
+            counts = [0] * (self._team_size + 1)
+            for size, count in Counter(party.size for party in self._band(floor)).items():
+                counts[size] = min(count, self._usable(size))
+            self._band_counts[floor] = tuple(counts)
+        return self._band_counts[floor]
+
+    def _band(self, floor: float) -> list[Party]:
+        return [
+            party
+            for parties in self._by_size.values()
+            for party in parties
+            if floor <= party.lowest and party.highest - floor <= self._max_gap
+        ]
+
+    def _match_in_window(self, anchor: Party) -> list[Team]:
         nearby: list[Party] = []
         counts = [0] * (self._team_size + 1)
         for size, parties in self._by_size.items():
@@ -113,6 +168,11 @@ class Pool:
             if free_seats <= 0 and (shapes := _pack(tuple(map(len, nearest)), anchor.size, self._teams)):
                 return [[nearest[size].pop(0) for size in shape] for shape in shapes]
         return []
+
+
+def _gap(teams: list[Team]) -> float:
+    parties = [party for team in teams for party in team]
+    return max(party.highest for party in parties) - min(party.lowest for party in parties)
 
 
 def _by_distance(anchor: Party, parties: list[Party]) -> list[Party]:

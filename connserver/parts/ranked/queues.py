@@ -1,7 +1,8 @@
 """The queues of `Ranked`, which hold one ticket for each waiting party or solo player.
 
 A queue sweeps its tickets in order of rating, one page per handler, so its cost per second does not grow with
-its length. The highest unmatched tickets of a page are carried over to the next.
+its length. The highest unmatched tickets of a page are carried over to the next. With `match_by`, that
+function's result takes the place of the rating, here and in `matching`.
 
 Tickets are timed by their queue's own clock, which leaves out downtime and changes of the Unix time.
 
@@ -49,6 +50,8 @@ class QueueOptions:
     window: float
     widen_per_s: float
     max_window: float
+    max_gap: float
+    has_match_by: bool
     respects_blocks: bool
 
 
@@ -149,7 +152,8 @@ class Queues(Part):
             ticket.rating, ticket.expires = None, _clock(ctx, queue) + READY_TIMEOUT_S
             queue.has_paused = True
         else:
-            ticket.rating, ticket.expires = fmean(entrant["rating"] for entrant in ticket.entrants), None
+            ticket.rating = fmean(_match_values(ticket))
+            ticket.expires = None
         if not queue.is_sweeping:
             self._schedule(ctx, queue)
 
@@ -206,7 +210,8 @@ class Queues(Part):
         conflicts = {}
         if self.options.respects_blocks:
             conflicts = find_conflicts({party.ticket: tickets[party.ticket].entrants for party in parties})
-        pool, players = Pool(parties, self.options.teams, self.options.team_size, conflicts), 0
+        pool = Pool(parties, self.options.teams, self.options.team_size, conflicts, self.options.max_gap)
+        players = 0
         for match in pool.matches():
             teams = [[tickets[party.ticket] for party in team] for team in match]
             self._on_match(ctx, _draw_sides(ctx, teams))
@@ -226,15 +231,27 @@ class Queues(Part):
             )
 
     def _admit(self, ctx: Context, ticket: Ticket, clock: float) -> Party | None:
-        """Return a ticket's party if it can be matched. Drop a ticket that a reload has made invalid."""
+        """Return a ticket's party if it can be matched. Drop a ticket that never can."""
         options = self.options
-        if ticket.size > options.team_size or ticket.queue not in options.names:
+        # After a reload that adds or removes `match_by`, levels must not be compared with ratings.
+        has_other_scale = any(("match_value" in each) != options.has_match_by for each in ticket.entrants)
+        if has_other_scale or ticket.size > options.team_size or ticket.queue not in options.names:
             self._drop(ctx, ticket, "queue_changed")
             return None
         if ticket.rating is None:
             return None
+        values = _match_values(ticket)
+        lowest, highest = min(values), max(values)
+        if highest - lowest > options.max_gap:
+            self._drop(ctx, ticket, "party_gap")
+            return None
         window = options.window + options.widen_per_s * max(0.0, clock - ticket.since)
-        return Party(ticket.rating, ticket.since, ticket.size, min(window, options.max_window), ticket.oid)
+        window = min(window, options.max_window)
+        return Party(ticket.rating, ticket.since, ticket.size, window, ticket.oid, lowest, highest)
+
+
+def _match_values(ticket: Queues.Ticket) -> list[float]:
+    return [entrant.get("match_value", entrant["rating"]) for entrant in ticket.entrants]
 
 
 def _draw_sides(ctx: Context, teams: list[list[Queues.Ticket]]) -> list[Pairing]:

@@ -43,10 +43,14 @@ RoomName = Annotated[str, Bounds(max_length=ROOM_NAME_CHARS)]
 MAX_TEAM_SIZE: Final = 16
 MAX_PLAYERS: Final = 100
 MAX_ABANDONED: Final = 32
+MAX_MATCH_VALUE: Final = 1e300
+"""The sum of a team's values must not overflow."""
 
 
 class Ranked(Part):
-    """Skill ratings, matchmaking by rating, and a leaderboard. See [Ranked matches](../ranked.md).
+    """Skill ratings, a leaderboard, and matchmaking by rating or any other number.
+
+    See [Ranked matches](../ranked.md).
 
     Example:
 
@@ -62,8 +66,11 @@ class Ranked(Part):
 
     * `teams`, `team_size`: the shape of a match, with up to 16 players per team and 100 in all.
     * `queues`: the names of separate queues that share the ratings, such as regions.
-    * `window`, `widen_per_s`, `max_window`: the rating difference that a player accepts at first, its growth
-      per second of waiting, and its limit. Ratings start at 1,500.
+    * `match_by`: a function `(ctx, me)` that returns the number by which a user is matched, such as
+      `lambda ctx, me: me.level`. The default is the rating, which starts at 1,500.
+    * `window`, `widen_per_s`, `max_window`: the difference in that number that a player or party accepts at
+      first, its growth per second of waiting, and its limit.
+    * `max_gap`: the largest difference between any two players of a match, including those of one party.
     * `away_s`: how long a player can be disconnected from a match without forfeiting it.
     * `board`: the `Ranking` that lists the ratings, with `keep="latest"`. The default is one with this
       part's name, which clients read with `ranked.top` and `ranked.around`.
@@ -87,9 +94,11 @@ class Ranked(Part):
         teams: int = 2,
         team_size: int = 1,
         queues: Iterable[str] = ("default",),
+        match_by: Callable[[Context, Any], float] | None = None,
         window: float = 100.0,
         widen_per_s: float = 10.0,
         max_window: float | None = None,
+        max_gap: float | None = None,
         away_s: float = 30.0,
         board: Ranking | None = None,
         min_matches: int = 1,
@@ -110,6 +119,10 @@ class Ranked(Part):
             raise ValueError(f"ranked {name}: `queues` must list one or more names, such as ['eu', 'us']")
         if not 0 <= window <= max_window:
             raise ValueError(f"ranked {name}: `window` must be from 0 to `max_window`, not {window}")
+        if max_gap is not None and not max_gap >= 0:
+            raise ValueError(f"ranked {name}: `max_gap` must be at least 0, not {max_gap}")
+        if match_by is not None and not callable(match_by):
+            raise ValueError(f"ranked {name}: `match_by` must be a function: lambda ctx, me: me.level")
         if not (0 <= widen_per_s < inf and 1 <= away_s < inf):
             raise ValueError(f"ranked {name}: `widen_per_s` must be at least 0, and `away_s` at least 1")
         if board is not None and not (isinstance(board, Ranking) and board._keep == "latest"):
@@ -126,7 +139,18 @@ class Ranked(Part):
             )
         if not (type(rematches) is int and rematches >= 0):
             raise ValueError(f"ranked {name}: `rematches` must be a count, such as 0 or 2, not {rematches!r}")
-        options = QueueOptions(names, teams, team_size, window, widen_per_s, max_window, blocks is not None)
+        options = QueueOptions(
+            names=names,
+            teams=teams,
+            team_size=team_size,
+            window=window,
+            widen_per_s=widen_per_s,
+            max_window=max_window,
+            max_gap=inf if max_gap is None else max_gap,
+            has_match_by=match_by is not None,
+            respects_blocks=blocks is not None,
+        )
+        self._match_by = match_by
         self._block_lists, self._max_blocks = blocks, max_blocks
         self._queues = Queues(plugin, name, options, self._announce_match, self._announce_drop)
         self._board = board or Ranking(plugin, name, keep="latest")
@@ -145,6 +169,11 @@ class Ranked(Part):
         if rematches:
             self._declare_rematch()
             plugin.newest_features.append(f"{name} has rematches")
+        if match_by is not None:
+            plugin.user_callbacks.append(match_by)
+            plugin.level_10_features.append(f"{name} has `match_by`")
+        if max_gap is not None:
+            plugin.level_10_features.append(f"{name} has `max_gap`")
 
     # --- for the game ---
 
@@ -211,6 +240,7 @@ class Ranked(Part):
         record = self._record(ctx, me.named) or ctx.objects.create(self._Record, near=me, player=me.named)
         self._offers.decline(ctx, record)
         record.queue, record.may_requeue, record.rematches = queue, not party, 0
+        record.match_value = self._match_value(ctx, me)
         begin_search(ctx, record)
         if not party:
             self._enqueue(ctx, record, record.search, 1)
@@ -224,6 +254,17 @@ class Ranked(Part):
             queue=record.queue,
             search=record.search,
         )
+
+    def _match_value(self, ctx: Context, user: Object) -> float | None:
+        if self._match_by is None:
+            return None
+        value = self._match_by(ctx, user)
+        if not (isinstance(value, int | float) and abs(value) <= MAX_MATCH_VALUE):
+            raise TypeError(
+                f"ranked {self.name}: `match_by` must return an int or a float between "
+                f"-{MAX_MATCH_VALUE} and {MAX_MATCH_VALUE}, not {value!r}"
+            )
+        return float(value)
 
     def _declare_rematch(self) -> None:
         """Add the method. It exists only on request, because a game may have its own with this name."""
@@ -244,6 +285,8 @@ class Ranked(Part):
     def _entrant(self, ctx: Context, record: _Record) -> Entrant:
         online = ctx.online(ctx.objects.user(record.player))
         entrant = Entrant(record=record.ref, search=record.search, rating=record.mu, online=online)
+        if record.match_value is not None:
+            entrant["match_value"] = record.match_value
         if self._block_lists is not None and ctx.level >= FeatureLevel.RETRIES:
             avoided = self._block_lists._newest_pseudonyms(ctx, record.player, self._max_blocks)
             entrant["player"], entrant["avoided"] = (
@@ -448,6 +491,7 @@ class Ranked(Part):
             self._enqueue(ctx, me, me.search, 1, me.since)
             return
         me.state, me.search, me.queue, me.party, me.ticket, me.room = "idle", "", "", None, "", ""
+        me.match_value = None
         if rated is None:
             self._tell(ctx, me, outcome=outcome)
             return

@@ -25,6 +25,7 @@ class Entrant(TypedDict):
     """A waiting player. `search` identifies one search of the player whose record is `record`.
 
     With blocks, `player` is their `player_id`, and `avoided` has those of the blocked, separated by spaces.
+    With `match_by`, its result is in `match_value`.
     """
 
     record: Ref[Object]
@@ -33,6 +34,7 @@ class Entrant(TypedDict):
     online: bool
     player: NotRequired[str]
     avoided: NotRequired[str]
+    match_value: NotRequired[float]
 
 
 class Pairing(NamedTuple):
@@ -55,6 +57,7 @@ class Record(Object):
     search: str = ""
     since: float = 0.0  # of the ticket that was matched
     may_requeue: bool = False
+    match_value: float | None = None  # what `match_by` has returned for the current search
     queue: str = ""
     party: Ref[Object] | None = None
     ticket: str = ""  # empty until the party's room has answered

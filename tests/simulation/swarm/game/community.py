@@ -17,7 +17,9 @@ blocks = parts.Blocks(plugin, "blocks")
 profiles = parts.Profiles(plugin, "profile", blocked_words=RUDE_WORDS)
 best = parts.Leaderboard(plugin, "best")
 daily = parts.Streak(plugin, "daily", MIDNIGHT)
-ranked = parts.Ranked(plugin, "ranked", blocks=blocks, rematches=1)
+ranked = parts.Ranked(
+    plugin, "ranked", blocks=blocks, rematches=1, match_by=lambda ctx, me: me.gold % 4, max_gap=3
+)
 
 
 @plugin.internal

@@ -61,3 +61,25 @@ def test_matches_are_valid_balanced_and_never_missed(teams: int, size: int) -> N
 def test_the_longest_waiting_player_gets_the_nearest_opponent() -> None:
     parties = [Party(rating, since, 1, 100, since) for since, rating in enumerate([50, 0, 71, 70])]
     assert next(Pool(parties, 2, 1).matches()) == [[parties[0]], [parties[3]]]
+
+
+def spread(teams: Sequence[Sequence[Party]]) -> float:
+    parties = [party for team in teams for party in team]
+    return max(party.highest for party in parties) - min(party.lowest for party in parties)
+
+
+@pytest.mark.parametrize(("teams", "size"), [(2, 1), (3, 1), (2, 2), (2, 3)])
+def test_max_gap_holds_for_all_players_and_hides_no_match(teams: int, size: int) -> None:
+    for seed in range(150):
+        random = Random(seed)
+        waiting = []
+        for ticket in range(8):
+            floor = random.randrange(10)
+            levels = [floor + random.randrange(5) for _ in range(random.randint(1, size))]
+            mean = sum(levels) / len(levels)
+            waiting.append(Party(mean, random.random(), len(levels), 99, ticket, min(levels), max(levels)))
+        for match in Pool(waiting, teams, size, max_gap=4).matches():
+            assert spread(match) <= 4, seed
+            for party in (party for team in match for party in team):
+                waiting.remove(party)
+        assert all(spread(lineup) > 4 for lineup in lineups(waiting, teams, size)), seed
