@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import unicodedata
+from typing import Final
+
 from connserver.errors import Refused
-from connserver.protocol.names import MAX_NORMALIZED_CHARS, composed, folded, without_invisible
+from connserver.protocol.names import MAX_NORMALIZED_CHARS
+from connserver.protocol.titles import normalized_title, words_of
+
+_CONFUSABLE_SCRIPTS: Final = frozenset({"LATIN", "CYRILLIC", "GREEK"})
 
 
 def name_key(title: str) -> str:
     """Return the name under which to store an object whose title a player has chosen, such as a guild.
 
     Titles get the same name if they differ only in case, spacing, invisible characters or Unicode form.
-    Accents count, and so do similar letters of different scripts. Raises `Refused` with the code `bad_name`
-    if nothing visible remains.
+    Accents count. Raises `Refused` with the code `bad_name` if nothing visible remains, or if one word mixes
+    Latin, Cyrillic or Greek letters. Other lookalikes, such as `0` and `O`, stay distinct.
+
+    If a live game has stored names in another form, such as `title.lower()`, keep that form for the kind.
 
     Example:
 
@@ -19,9 +27,16 @@ def name_key(title: str) -> str:
     """
     if len(title) > MAX_NORMALIZED_CHARS:
         raise Refused("bad_name", "this name is too long: choose a shorter one")
-    # Games store the result, so it must not change in a later release.
-    words = (without_invisible(word) for word in folded(title).split())
-    key = composed(" ".join(filter(None, words)))
+    key = normalized_title(title)
     if not key:
         raise Refused("bad_name", "a name must have a visible character")
+    if not key.isascii() and any(map(_mixes_scripts, words_of(key))):
+        raise Refused(
+            "bad_name", "this name mixes Latin, Cyrillic or Greek letters: use one alphabet per word"
+        )
     return key
+
+
+def _mixes_scripts(word: str) -> bool:
+    scripts = {unicodedata.name(letter, "").partition(" ")[0] for letter in word}
+    return len(scripts & _CONFUSABLE_SCRIPTS) > 1

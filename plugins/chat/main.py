@@ -12,7 +12,7 @@ a transaction. They are reached with calls, which arrive in order, and the profi
 import re
 from typing import Annotated, TypedDict
 
-from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
+from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject, name_key
 from connserver.parts import Moderation
 from connserver.plugin import Room
 
@@ -236,7 +236,7 @@ def nick(ctx: Context, me: Object, nick: str) -> Reply[None]:
             "chat.bad_nick",
             "a nickname has at most 24 letters, digits, '_' and '-', and begins with a letter",
         )
-    profile_of(ctx, me).claiming.append(nick.lower())
+    profile_of(ctx, me).claiming.append(name_key(nick))
     return ctx.call(nick_of(ctx, nick), claim, user=me, nick=nick, at=ctx.now, then=claimed)
 
 
@@ -250,10 +250,10 @@ def claim(ctx: Context, me: Nick, user: Ref[Object], at: float = 0) -> None:
 @plugin.internal
 def claimed(ctx: Context, me: Object, result: Result, nick: str) -> Result:
     profile = profile_of(ctx, me)
-    profile.claiming.remove(nick.lower())
+    profile.claiming.remove(name_key(nick))
     if result.ok:
         # If the user is changing back, a release would arrive after that claim and free a nickname in use.
-        if profile.nick.lower() not in ("", nick.lower(), *profile.claiming):
+        if profile.nick and name_key(profile.nick) not in (name_key(nick), *profile.claiming):
             ctx.call(nick_of(ctx, profile.nick), release, user=me, at=ctx.now, missing_ok=True)
         profile.nick = nick
     return result
@@ -327,7 +327,7 @@ def channel_name(room: str) -> str:
 
 
 def nick_of(ctx: Context, nick: str) -> Ref[Nick]:
-    return ctx.objects.named(Nick, nick.lower())
+    return ctx.objects.named(Nick, name_key(nick))
 
 
 def names(me: Channel) -> list[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Any, Final
-from unicodedata import normalize
 
 from partition.objects.search.orders import UNORDERED, key_of
 
@@ -35,12 +34,3 @@ def split_order(order_by: str) -> tuple[str, bool]:
     if not isinstance(order_by, str):
         raise TypeError(f'`order_by` must name one field, such as "price" or "-price", not {order_by!r}')
     return order_by.removeprefix("-"), order_by.startswith("-")
-
-
-def folded(text: str) -> str:
-    """Return a text without its differences in case and in Unicode encoding."""
-    if text.isascii():
-        return text.lower()
-    # Turkish pairs the dotted and the dotless i otherwise than `casefold`, so all four count as one letter.
-    lower = normalize("NFKC", text).casefold().replace("i\u0307", "i").replace("\u0131", "i")
-    return normalize("NFKC", lower)

@@ -11,7 +11,8 @@ from struct import Struct
 from typing import Any, Final, TypeAlias
 
 from connserver.limits import SEARCH_TEXT_BYTES
-from partition.objects.search.conditions import EQUALS, STARTS, folded
+from connserver.protocol.titles import caseless
+from partition.objects.search.conditions import EQUALS, STARTS
 
 KeyRange: TypeAlias = tuple[bytes, bytes]
 """The keys from the first bound up to, but not including, the second."""
@@ -43,7 +44,7 @@ def _beginning(value: str | bytes) -> bytes:
 
 def folded_bytes(text: str) -> bytes:
     """Fold and encode more of a text than is indexed, but not all of a long one."""
-    return folded(text[: 2 * SEARCH_TEXT_BYTES]).encode(errors="replace")
+    return caseless(text[: 2 * SEARCH_TEXT_BYTES]).encode(errors="replace")
 
 
 def key_range(operator: str, value: Any) -> KeyRange:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from connserver.protocol.objects import Object
 from connserver.protocol.plain_values import builtin_scalar
+from connserver.protocol.titles import caseless
 from partition.objects.references import oid_of
 from partition.objects.schema.field_paths import FieldPath, field_path
 from partition.objects.schema.kinds import NAME, REQUIRED, Kind
@@ -23,7 +24,6 @@ from partition.objects.search.conditions import (
     EQUALS,
     STARTS,
     check_operand,
-    folded,
     split_condition,
     split_order,
 )
@@ -103,7 +103,7 @@ class Query:
 
     def _add_bound(self, name: str, operator: str, value: Any) -> None:
         if operator == STARTS:
-            self._prefixes[name] = folded(value)
+            self._prefixes[name] = caseless(value)
             return
         bound = key_of(value, _BOUND_IDS[operator])
         rank = bound[0]
@@ -188,7 +188,7 @@ class Query:
             if attributes.get(name, REQUIRED) != value:
                 return False
         for name, prefix in self._prefixes.items():
-            if not (isinstance(text := attributes.get(name), str) and folded(text).startswith(prefix)):
+            if not (isinstance(text := attributes.get(name), str) and caseless(text).startswith(prefix)):
                 return False
         return not self._ranges or all(
             low < key_of(attributes.get(name), 0) < high for name, (low, high) in self._ranges.items()

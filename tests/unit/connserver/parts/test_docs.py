@@ -94,6 +94,7 @@ def test_guild_members_return_to_their_channel_and_its_lines() -> None:
     exec(
         "from typing import Literal" + GAME.partition("@plugin.kind")[0] + python_blocks("chat.md")[3], names
     )
+    names["plugin"].method("guild.disband")(lambda ctx, me: names["close_guild_chat"](ctx, "red"))
     world, room = TestWorld([names["plugin"]], partitions=3), "chat-private:red"
     ann = world.login("ann")
     ann.call("guild.switch", guild="red")
@@ -107,6 +108,10 @@ def test_guild_members_return_to_their_channel_and_its_lines() -> None:
     assert [text for _, text in lines(ann, room)] == ["hello"]
     ann.call("guild.switch", guild="blue")
     assert ann.call("room.join", room=room)["error"] == "forbidden"
+    ann.call("guild.disband")
+    founder = world.login("bob")
+    founder.call("guild.switch", guild="red")
+    assert not lines(founder, room)
     world.check()
 
 

@@ -81,3 +81,14 @@ def test_variants_of_a_title_have_one_key(title: str) -> None:
 def test_a_blank_or_huge_title_is_refused(title: str) -> None:
     with pytest.raises(Refused):
         name_key(title)
+
+
+@pytest.mark.parametrize("title", ["Night \u041ewls", "Night \u039fwls", "Night \u041e\u200bwls"])
+def test_a_word_with_a_lookalike_from_another_script_is_refused(title: str) -> None:
+    with pytest.raises(Refused, match="one alphabet"):
+        name_key(title)
+
+
+@pytest.mark.parametrize("title", ["Team Волки", "PvP-клан", "夜のOwls", "k\u0131z", "İzmir", "Ann_1-x"])
+def test_a_key_is_its_own_key_in_any_case(title: str) -> None:
+    assert name_key(title) == name_key(title.upper()) == name_key(name_key(title))

@@ -9,9 +9,9 @@ import pytest
 
 from connserver import Object, Plugin
 from connserver.cluster.messages import Image
+from connserver.protocol.titles import caseless
 from partition.loading.assembly import assemble
 from partition.objects.search import sorted_keys
-from partition.objects.search.conditions import folded
 from partition.objects.search.keys import encoded, id_in, key_range
 from partition.objects.search.selection import Scan, select
 from partition.objects.store import Store
@@ -167,4 +167,4 @@ def test_equality_is_exact_and_prefixes_ignore_case_and_encoding():
     assert len(encoded("a" * 999)) < 150
     for prefix, text in [("ist", "İstanbul"), ("e\u0301", "École"), ("ΟΔΟΣ", "οδοστρωτήρας")]:
         low, high = key_range("starts", prefix)
-        assert low <= encoded(text) < high and folded(text).startswith(folded(prefix))
+        assert low <= encoded(text) < high and caseless(text).startswith(caseless(prefix))
