@@ -246,6 +246,12 @@ SEARCH_PAGE_BYTES = 64 << 10
 """Packed size of the items at which a page ends early."""
 SEARCH_TEXT_BYTES = 128
 """The part of a text that a search uses for prefixes, ranges and the order. Equality uses all of it."""
+SEARCH_COLLECTION_ITEMS = 1_000
+"""Items of one set, list or dict that a search index lists. Every replica encodes them after each write."""
+SEARCH_WORDS_CHARS = 1_000
+"""The part of a text in which queries and searches find words."""
+SEARCH_OPERANDS = 100
+"""Values or words in one condition of a query or a search."""
 SEARCH_TIMEOUT_S = 10.0
 """Time after which a search fails unless all groups have answered."""
 SEARCHES_PER_USER = 8

@@ -505,7 +505,9 @@ class Objects(ABC):
 
         * `where`: conditions that must all hold, such as `{"item": "axe", "price <=": 100}`. A field's name
           alone tests equality; add `<`, `<=`, `>` or `>=` for a range, or `starts` for a prefix in any case.
-          A nested field is written as `"card.design"`.
+          There are also `!=`, `in` for one of several values, and `has` for an item of a collection.
+          A nested field is written as `"card.design"`, the words of a string as `"title.words"`, and the size
+          of a collection as `"members.count"`.
         * `order_by`: a field, such as `"price"`, or `"-price"` for descending order.
         * `limit`: the maximum number of objects.
         * `after`: for the next page, the last object's value and ID: `(last.price, last.ref)`.

@@ -137,6 +137,8 @@ class RunObjects(Objects):
         context = self._context
         context.require_level(FeatureLevel.UPDATES)
         search = checked_search(self._kind(kind), where or {}, order_by, limit, after, show)
+        if search.selection.filters:
+            context.require_level(FeatureLevel.RESTORES)
         continuation = context.continuation(then)
         if continuation is None and arguments:
             raise TypeError(f"ctx.objects.search: unknown argument `{min(arguments)}`")

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal
 from inspect import isfunction
-from itertools import chain
 from typing import Any, Final
 
 from connserver.errors import ClientError
 from connserver.limits import SEARCH_PAGE_ITEMS, SEARCH_TEXT_BYTES
 from connserver.protocol.annotations import Choice, Primitive, options_of
 from partition.messages.search_operations import Search
-from partition.objects.schema.field_paths import field_path
 from partition.objects.schema.kinds import Kind
+from partition.objects.search.search_index import searched_paths
 from partition.objects.search.selection import select
 
 MAX_CURSOR_CHARS: Final = 4 * SEARCH_TEXT_BYTES
@@ -21,20 +20,27 @@ MAX_CURSOR_CHARS: Final = 4 * SEARCH_TEXT_BYTES
 
 def check_searchable(kind: Kind) -> None:
     """Raise TypeError unless all entries of a kind's `search` can be indexed."""
-    for name in chain.from_iterable(kind.search):
-        path = field_path(kind, name)
+    for name, path in searched_paths(kind).items():
         label, field = f"kind {kind.name} cannot be searched by {name!r}", kind.fields.get(path.root)
         if field is not None and (field.transient or field.sensitive):
             raise TypeError(f"{label}, which is transient or sensitive; use an ordinary stored field")
-        for option in options_of(path.type):
+        if path.item_type is not None and any(name in entry[1:] for entry in kind.search):
+            raise TypeError(f"{label} in this compound index; only its first field can be a collection")
+        for option in options_of(path.item_type or path.type):
             if not isinstance(option, Primitive | Choice) or option == Primitive("any"):
                 raise TypeError(
-                    f"{label}, which can hold several values; name a single one, as in 'card.level'"
+                    f"{label}, which can hold nested values; name a single one, as in 'card.level', or a "
+                    "collection of single ones"
                 )
             if option.cls is Decimal:
                 raise TypeError(
                     f"{label}, because a Decimal is stored as a string; use an int, such as cents"
                 )
+
+
+def searches_collections(kind: Kind) -> bool:
+    """Whether a kind's `search` has a collection, words or a count, which release 0.7.0 cannot index."""
+    return any(path.computed or path.item_type is not None for path in searched_paths(kind).values())
 
 
 def checked_search(
@@ -62,7 +68,7 @@ def checked_search(
         limit=limit,
         show=show.__name__,
         after=after or "",
-        form=form_of(kind, selection.ranges),
+        form=form_of(kind, selection.paths),
     )
 
 

@@ -25,6 +25,7 @@ from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import plugin_warnings
 from connserver.protocol.records import pack_record
+from partition.context.searches import searches_collections
 from partition.declared.plugin_table import PluginTable
 from partition.features.sessions.deletion_handlers import reads_last_fields
 from partition.loading.assembly import assemble
@@ -272,6 +273,10 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
             name: f"plugin {name} declares an edition" for name, rules in table.rules.items() if rules
         }
         | table.level_10_features
+        | {
+            kind.plugin: f"kind {kind.name} can be searched by a collection or by words"
+            for kind in filter(searches_collections, kinds)
+        }
         | {kind.plugin: f"kind {kind.name} has reuse_names=False" for kind in kinds if not kind.reuse_names},
     }
     return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}

@@ -87,7 +87,7 @@ class Responder:
         search, matches = question.search, Matches(question.origin, question.first, question.last)
         kind = self._core.dispatcher.plugins.kinds.by_name.get(search.kind)
         paths = {path for entry in kind.search for path in entry} if kind is not None else set()
-        if kind is not None and paths >= search.selection.ranges.keys() and hasattr(kind.cls, search.show):
+        if kind is not None and paths.issuperset(search.selection.paths) and hasattr(kind.cls, search.show):
             try:
                 matches = yield from self._find(question, kind, matches)
             except ClientError as error:
@@ -101,6 +101,10 @@ class Responder:
         self, question: SearchPartitions, kind: Kind, matches: Matches
     ) -> Generator[None, None, Matches]:
         search, index = question.search, self._store.search_index(kind)
+        if not index.collections.isdisjoint(
+            search.selection.ranges
+        ):  # single values in the searcher's version
+            return replace(matches, error=unavailable(VERSIONS_DIFFER))
         while not index.is_complete:
             if (memory := self._core.dispatcher.memory) is not None and memory.is_nearly_exhausted():
                 raise memory.refusal(f"the search index of the kind {kind.name}")
@@ -120,8 +124,8 @@ class Responder:
             matches,
             rows=tuple(rows),
             has_more=has_more,
-            differs=form_of(kind, search.selection.ranges) != search.form,
-            is_converted=not index.converted.isdisjoint(search.selection.ranges),
+            differs=form_of(kind, search.selection.paths) != search.form,
+            is_converted=not index.converted.isdisjoint(search.selection.paths),
         )
 
     def _method(self, kind: Kind, name: str) -> Method:

@@ -68,6 +68,11 @@ def intersection(one: KeyRange, other: KeyRange) -> KeyRange:
     return max(one[0], other[0]), min(one[1], other[1])
 
 
+def complement(keys: KeyRange) -> tuple[KeyRange, KeyRange]:
+    """Return the keys below a range, and those above it."""
+    return (ALL_KEYS[0], keys[0]), (keys[1], ALL_KEYS[1])
+
+
 def beyond(keys: KeyRange, key: bytes, *, descending: bool) -> KeyRange:
     """Return the part of a range that follows a key."""
     return intersection(keys, (keys[0], key) if descending else (key + b"\0", keys[1]))

@@ -18,12 +18,16 @@ from connserver.protocol.objects import Object
 from connserver.protocol.plain_values import builtin_scalar
 from connserver.protocol.titles import caseless
 from partition.objects.references import oid_of
-from partition.objects.schema.field_paths import FieldPath, field_path
+from partition.objects.schema.field_paths import FieldPath, field_path, items_in
 from partition.objects.schema.kinds import NAME, REQUIRED, Kind
 from partition.objects.search.conditions import (
+    BOUNDS,
+    DIFFERS,
     EQUALS,
-    STARTS,
+    HAS,
+    IN,
     check_operand,
+    operands_of,
     split_condition,
     split_order,
 )
@@ -45,10 +49,10 @@ class Query:
 
     __slots__ = (
         "_equal",
+        "_filters",
         "_kind",
         "_lookups",
         "_paths",
-        "_prefixes",
         "_ranges",
         "_store",
         "_transaction",
@@ -66,9 +70,13 @@ class Query:
         """The part of `_equal` that is about indexed fields."""
         self._ranges: dict[str, tuple[Key, Key]] = {}
         """Field → its exclusive bounds."""
-        self._prefixes: dict[str, str] = {}
+        self._filters: list[tuple[str, str, list[Any]]] = []
+        """The field, operator and operands of each condition that no index serves."""
         for condition, given in conditions.items():
             name, operator = (condition, EQUALS) if condition in kind.fields else split_condition(condition)
+            if operator != EQUALS and operator not in BOUNDS:
+                self._add_filter(name, condition, operator, given)
+                continue
             value = self._comparable(name, given)
             if operator != EQUALS:
                 check_operand(condition, operator, value)
@@ -101,10 +109,14 @@ class Query:
         fields = live.__dict__ | {NAME: live.named}
         return fields | {name: _numeric(path, path.read(fields)) for name, path in self._paths.items()}
 
+    def _add_filter(self, name: str, condition: str, operator: str, given: Any) -> None:
+        path = self._resolve(name)
+        operands = [_numeric(path, each) for each in operands_of(path, condition, operator, given)]
+        for operand in operands:
+            check_operand(condition, operator, operand)  # a Decimal is no string, unlike its plain form
+        self._filters.append((name, operator, operands))
+
     def _add_bound(self, name: str, operator: str, value: Any) -> None:
-        if operator == STARTS:
-            self._prefixes[name] = caseless(value)
-            return
         bound = key_of(value, _BOUND_IDS[operator])
         rank = bound[0]
         low, high = ((rank,), bound) if "<" in operator else (bound, (rank + 1,))
@@ -187,12 +199,24 @@ class Query:
         for name, value in self._equal.items():
             if attributes.get(name, REQUIRED) != value:
                 return False
-        for name, prefix in self._prefixes.items():
-            if not (isinstance(text := attributes.get(name), str) and caseless(text).startswith(prefix)):
+        for name, operator, operands in self._filters:
+            if not _passes(attributes.get(name), operator, operands):
                 return False
         return not self._ranges or all(
             low < key_of(attributes.get(name), 0) < high for name, (low, high) in self._ranges.items()
         )
+
+
+def _passes(value: Any, operator: str, operands: list[Any]) -> bool:
+    if operator == IN:
+        return value in operands
+    if operator == DIFFERS:
+        return value not in operands
+    if operator == HAS:
+        return all(operand in items_in(value) for operand in operands)
+    items = [value] if isinstance(value, str) else items_in(value)
+    texts = [caseless(item) for item in items if isinstance(item, str)]
+    return all(any(text.startswith(prefix) for text in texts) for prefix in map(caseless, operands))
 
 
 def _is_decimal(path: FieldPath) -> bool:

@@ -12,16 +12,18 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain, zip_longest
+from itertools import chain, islice, zip_longest
 from typing import Any, Final, TypeAlias, TypedDict
 
 import msgspec
 
+from connserver import telemetry
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.protocol.ids import PARTITIONS, partition_of
+from connserver.limits import SEARCH_COLLECTION_ITEMS
+from connserver.protocol.ids import PARTITIONS, format_oid, partition_of
 from connserver.protocol.objects import Object
-from partition.objects.schema.field_paths import FieldPath, field_path
+from partition.objects.schema.field_paths import FieldPath, field_path, items_in
 from partition.objects.schema.kinds import Kind
 from partition.objects.search.keys import ALL_KEYS, ID_BYTES, encoded
 from partition.objects.search.sorted_keys import SortedKeys, pack_keys, unpack_keys
@@ -29,15 +31,22 @@ from partition.objects.stored_form import read_fields
 from partition.objects.tables.image_tables import ImageTables
 
 Row: TypeAlias = list[bytes]
-"""An object's key in each order. It is empty for an object that is not listed."""
+"""An object's key in each order, or nothing for an object that is not listed.
+
+An order that begins with a collection has one key for each item. The row has those as a sorted, packed list.
+"""
 
 SHARDS: Final = 1_021
 """The rows are divided among dictionaries, because growing or freeing a large one blocks the worker."""
 WORK_BYTES: Final = 1_024
 """Reading this much of an image counts as one more object."""
+WORK_ROW_BYTES: Final = 256
+"""Adding or removing this much of a row counts as one more object."""
 
 _NO_ROW: Final = pack_keys([])
 _UNREADABLE: Final = (PluginLoadError, msgspec.DecodeError, ValueError, TypeError, RecursionError)
+
+limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 
 
 class SearchIndex:
@@ -46,10 +55,8 @@ class SearchIndex:
     def __init__(self, kind: Kind, stored_as: tuple[str, ...], images: ImageTables) -> None:
         self.kind = kind
         self.stored_as = stored_as
-        # Without the types, whose classes would keep a former version of the plugin in memory.
-        self.paths = {
-            name: FieldPath(field_path(kind, name).steps) for name in chain.from_iterable(kind.search)
-        }
+        self.paths = _untyped_paths(kind)
+        self.collections = _collections(kind)
         self.orders = {names: SortedKeys() for names in (*zip(self.paths), *kind.search)}
         self.converted: set[str] = set()
         """The paths at which a migration has changed a value."""
@@ -73,13 +80,20 @@ class SearchIndex:
         return kind is self.kind or (
             (kind.schema, kind.search) == (self.kind.schema, self.kind.search)
             and not (self._has_unreadable or self._is_translated or self._translates(kind))
-            and all(field_path(kind, name).steps == path.steps for name, path in self.paths.items())
+            and _untyped_paths(kind) == self.paths
+            and _collections(kind) == self.collections
             and (kind.cls is self.kind.cls or self._images.counts(kind.name).keys() <= {kind.schema})
         )
 
     def row(self, oid: int) -> Row:
         """Return an object's keys."""
         return unpack_keys(self._rows[oid % SHARDS].get(oid, _NO_ROW))
+
+    def keys_in(self, path: str, entry: bytes | None) -> list[bytes]:
+        """Return the sorted keys in a row's entry for an order that begins with this path."""
+        if entry is None:
+            return []
+        return unpack_keys(entry) if path in self.collections else [entry]
 
     # --- changes ---
 
@@ -97,17 +111,24 @@ class SearchIndex:
                 return False
             oid, image = self._unread.popitem()
             if partition_of(oid) in self._partitions:
-                self._set(oid, self._row_of(image))
+                row = self._row_of(image)
+                self._set(oid, row)
+                count -= sum(map(len, row)) // WORK_ROW_BYTES
             count -= 1 + len(image.data or b"") // WORK_BYTES
         return True
 
     def _set(self, oid: int, row: Row) -> None:
         if row == (former := self.row(oid)):
             return
-        for order, old, new in zip_longest(self.orders.values(), former, row):
-            if old and old != new:
+        for (names, order), old, new in zip_longest(self.orders.items(), former, row):
+            if old == new:
+                continue
+            if names[0] in self.collections:
+                _replace_keys(order, self.keys_in(names[0], old), self.keys_in(names[0], new))
+                continue
+            if old:
                 order.remove(old)
-            if new and new != old:
+            if new:
                 order.add(new)
         if row:
             self._rows[oid % SHARDS][oid] = pack_keys(row)
@@ -122,9 +143,33 @@ class SearchIndex:
         except _UNREADABLE:  # reported when a handler uses the object
             self._has_unreadable = True
             return []
+        if self.collections:
+            return self._row_with_collections(image.oid, fields)
         values = {name: encoded(path.read(fields)) for name, path in self.paths.items()}
         oid = image.oid.to_bytes(ID_BYTES)
         return [b"".join(map(values.__getitem__, names)) + oid for names in self.orders]
+
+    def _row_with_collections(self, oid: int, fields: dict[str, Any]) -> Row:
+        values = {name: path.read(fields) for name, path in self.paths.items()}
+        items = {name: self._encode_items(oid, name, values[name]) for name in self.collections}
+        row = []
+        for first, *others in self.orders:
+            suffix = b"".join(encoded(values[name]) for name in others) + oid.to_bytes(ID_BYTES)
+            if first in items:
+                row.append(pack_keys([item + suffix for item in items[first]]))
+            else:
+                row.append(encoded(values[first]) + suffix)
+        return row
+
+    def _encode_items(self, oid: int, path: str, collection: Any) -> list[bytes]:
+        items = items_in(collection)
+        if len(items) > SEARCH_COLLECTION_ITEMS:
+            reason = (
+                f"searches find only the first {SEARCH_COLLECTION_ITEMS} items of {self.kind.name}.{path}; "
+                "store each item as an object, and search those"
+            )
+            limited_log.warning("search.truncated", object=format_oid(oid), reason=reason)
+        return sorted(set(map(encoded, islice(items, SEARCH_COLLECTION_ITEMS))))
 
     def _fields_of(self, image: Image) -> dict[str, Any]:
         if image.schema == self.kind.schema and not self._is_translated:
@@ -149,6 +194,7 @@ class SearchIndex:
             rows = self._untrimmed.pop()
             count -= len(rows)
             for oid in [oid for oid in rows if partition_of(oid) not in self._partitions]:
+                count -= len(rows[oid]) // WORK_ROW_BYTES
                 self._set(oid, [])
         return bool(self._untrimmed)
 
@@ -165,8 +211,8 @@ class SearchIndex:
         images = chain.from_iterable(map(self._images.images, self.stored_as))
         rows = {image.oid: row for image in images if (row := self._row_of(image))}
         assert rows == {oid: self.row(oid) for shard in self._rows.values() for oid in shard}, self.kind.name
-        for position, order in enumerate(self.orders.values()):
-            keys = sorted(row[position] for row in rows.values())
+        for position, (names, order) in enumerate(self.orders.items()):
+            keys = sorted(key for row in rows.values() for key in self.keys_in(names[0], row[position]))
             assert list(chain.from_iterable(order.batches(ALL_KEYS))) == keys and order.count(
                 ALL_KEYS
             ) == len(keys)
@@ -174,6 +220,30 @@ class SearchIndex:
     def check_object(self, oid: int, former: Image | None) -> None:
         """Assert that an object is not listed under outdated keys."""
         assert self.row(oid) in ([], self._row_of(self._images.get(oid))), self.kind.name
+
+
+def searched_paths(kind: Kind) -> dict[str, FieldPath]:
+    """Resolve the paths in a kind's `search`. Raises TypeError."""
+    return {name: field_path(kind, name) for name in chain.from_iterable(kind.search)}
+
+
+def _untyped_paths(kind: Kind) -> dict[str, FieldPath]:
+    """The classes in the types would keep a former version of the plugin in memory."""
+    return {
+        name: FieldPath(path.steps, computed=path.computed) for name, path in searched_paths(kind).items()
+    }
+
+
+def _collections(kind: Kind) -> frozenset[str]:
+    return frozenset(name for name, path in searched_paths(kind).items() if path.item_type is not None)
+
+
+def _replace_keys(order: SortedKeys, old: list[bytes], new: list[bytes]) -> None:
+    # Sorted, because the order of a set differs between runs, and would decide where chunks split.
+    for key in sorted(set(old).difference(new)):
+        order.remove(key)
+    for key in sorted(set(new).difference(old)):
+        order.add(key)
 
 
 @lru_cache(maxsize=256)

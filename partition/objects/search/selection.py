@@ -7,6 +7,7 @@ sorting would take, so it never examines more than about twice the objects of th
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, NamedTuple
@@ -15,13 +16,23 @@ from connserver.errors import ClientError
 from connserver.limits import SEARCH_TEXT_BYTES
 from connserver.protocol.ids import partition_of
 from connserver.protocol.records import Record, replace
-from partition.objects.schema.field_paths import field_path
+from partition.objects.schema.field_paths import FieldPath, field_path
 from partition.objects.schema.kinds import Kind
-from partition.objects.search.conditions import EQUALS, STARTS, check_operand, split_condition, split_order
+from partition.objects.search.conditions import (
+    DIFFERS,
+    EQUALS,
+    HAS,
+    IN,
+    STARTS,
+    operands_of,
+    split_condition,
+    split_order,
+)
 from partition.objects.search.keys import (
     ALL_KEYS,
     KeyRange,
     beyond,
+    complement,
     folded_bytes,
     id_in,
     intersection,
@@ -31,13 +42,35 @@ from partition.objects.search.search_index import SearchIndex
 from partition.objects.search.sorted_keys import SortedKeys
 
 
+class Filter(Record):
+    """Requires that a path's value, or any item of its collection, is in one of these disjoint ranges."""
+
+    path: str
+    ranges: tuple[KeyRange, ...]
+
+    def accepts(self, keys: list[bytes]) -> bool:
+        """Whether an object with these sorted keys passes."""
+        return any(bisect_left(keys, low) < bisect_left(keys, high) for low, high in self.ranges)
+
+
 class Selection(Record):
-    """`ranges` has the keys of each path, `order` first. `equal` has the encoded values of equalities."""
+    """The conditions and the order of a search.
+
+    * `ranges`: the keys of each path with a single value, `order` first.
+    * `equal`: an encoded value or item that all matches have at a path, for compound indexes.
+    * `filters`: the other conditions. Release 0.7.0 would ignore them.
+    """
 
     ranges: dict[str, KeyRange]
     equal: dict[str, bytes]
     order: str
     descending: bool
+    filters: tuple[Filter, ...] = ()
+
+    @property
+    def paths(self) -> list[str]:
+        """The paths on which the result depends, `order` first."""
+        return [*self.ranges, *(each.path for each in self.filters)]
 
     def after(self, key: bytes) -> Selection:
         """Return the selection of the objects that follow this key."""
@@ -48,23 +81,47 @@ class Selection(Record):
 def select(kind: Kind, where: Mapping[str, Any], order_by: str) -> Selection:
     """Translate the arguments of a search. Raises TypeError, ValueError or ClientError."""
     order, descending = split_order(order_by)
-    ranges, equal = {order: ALL_KEYS}, {}
+    if _searched_path(kind, order).item_type is not None:
+        raise TypeError(
+            f"`order_by` needs a single value, and {order!r} has several; a collection has `.count`"
+        )
+    ranges = {order: ALL_KEYS}
+    equal: dict[str, bytes] = {}
+    filters: list[Filter] = []
     for condition, given in where.items():
         name, operator = split_condition(condition)
-        value = field_path(kind, name).plain(given)
-        check_operand(condition, operator, value)
-        if not isinstance(value, int | float | str | bytes | None):
-            raise ValueError(f"{condition!r} needs a single value, not a {type(given).__name__}")
-        if operator == STARTS and len(folded_bytes(str(value))) > SEARCH_TEXT_BYTES:
-            raise ClientError("bad_argument", f"a prefix can have at most {SEARCH_TEXT_BYTES} bytes")
-        keys = key_range(operator, value)
-        ranges[name] = intersection(ranges.get(name, ALL_KEYS), keys)
-        if operator == EQUALS:
-            equal[name] = keys[0]
-    for name in ranges.keys() - chain.from_iterable(kind.search):
-        field_path(kind, name)
+        path = _searched_path(kind, name)
+        is_collection = path.item_type is not None
+        if is_collection and operator not in (HAS, STARTS):
+            raise ValueError(f"{condition!r}: this field has several values; write '{name} {HAS}'")
+        operands = operands_of(path, condition, operator, given)
+        keys = sorted({_keys_of(condition, operator, operand) for operand in operands})
+        if is_collection:
+            filters += [Filter(name, (each,)) for each in keys]
+        elif operator == IN:
+            filters.append(Filter(name, tuple(keys)))
+        elif operator == DIFFERS:
+            filters.append(Filter(name, complement(keys[0])))
+        else:
+            ranges[name] = intersection(ranges.get(name, ALL_KEYS), keys[0])
+        if keys and operator in (EQUALS, HAS):
+            equal[name] = keys[0][0]
+    return Selection(ranges, equal, order, descending, tuple(filters))
+
+
+def _searched_path(kind: Kind, name: str) -> FieldPath:
+    path = field_path(kind, name)
+    if name not in chain.from_iterable(kind.search):
         raise TypeError(f"kind {kind.name} cannot be searched by {name!r}; list that in its `search=[…]`")
-    return Selection(ranges, equal, order, descending)
+    return path
+
+
+def _keys_of(condition: str, operator: str, operand: Any) -> KeyRange:
+    if not isinstance(operand, int | float | str | bytes | None):
+        raise ValueError(f"{condition!r} needs a single value, not a {type(operand).__name__}")
+    if operator == STARTS and len(folded_bytes(str(operand))) > SEARCH_TEXT_BYTES:
+        raise ClientError("bad_argument", f"a prefix can have at most {SEARCH_TEXT_BYTES} bytes")
+    return key_range(EQUALS if operator in (DIFFERS, IN, HAS) else operator, operand)
 
 
 class _Source(NamedTuple):
@@ -86,6 +143,7 @@ class Scan:
         position = list(index.paths).index
         self._order = position(selection.order)
         self._conditions = [(position(name), low, high) for name, (low, high) in selection.ranges.items()]
+        self._filters = [(position(each.path), each) for each in selection.filters]
         self._found: set[int] = set()
 
     def __iter__(self) -> Iterator[bytes | None]:
@@ -113,12 +171,17 @@ class Scan:
     def _sources(self) -> Iterator[_Source]:
         selection = self._selection
         for (*leading, last), order in self._index.orders.items():
-            if selection.equal.keys() >= set(leading):
+            # The order of a collection lacks the objects in which it is empty.
+            if selection.equal.keys() >= set(leading) and last not in self._index.collections:
                 prefix = b"".join(selection.equal[name] for name in leading)
                 low, high = selection.ranges.get(last, ALL_KEYS)
                 keys = prefix + low, prefix + high
                 batches = order.batches(keys, descending=selection.descending)
                 yield _Source(order.count(keys), last == selection.order, batches)
+        for each in selection.filters:
+            order = self._index.orders[(each.path,)]
+            batches = chain.from_iterable(map(order.batches, each.ranges))
+            yield _Source(sum(map(order.count, each.ranges)), False, batches)
 
     def _take(self, batch: Iterable[bytes]) -> Iterator[bytes | None]:
         for candidate in batch:
@@ -135,5 +198,8 @@ class Scan:
             return None
         for position, low, high in self._conditions:
             if not low <= row[position] < high:
+                return None
+        for position, each in self._filters:
+            if not each.accepts(self._index.keys_in(each.path, row[position])):
                 return None
         return row[self._order] if partition_of(oid) in self._partitions and oid not in self._found else None

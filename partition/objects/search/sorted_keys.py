@@ -6,7 +6,7 @@ worker while it visits their keys.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
 import msgspec
@@ -27,9 +27,12 @@ class SortedKeys:
         self._chunks, self._starts, self._sizes = [pack_keys([])], [b""], [0]
 
     def add(self, key: bytes) -> None:
-        """Add a key."""
+        """Add a key, unless it is present."""
         number, chunk = self._chunk_of(key)
-        insort(chunk, key)
+        position = bisect_left(chunk, key)
+        if position < len(chunk) and chunk[position] == key:
+            return
+        chunk.insert(position, key)
         if len(chunk) > CHUNK_KEYS:
             chunk, upper = chunk[: CHUNK_KEYS // 2], chunk[CHUNK_KEYS // 2 :]
             self._chunks.insert(number + 1, pack_keys(upper))

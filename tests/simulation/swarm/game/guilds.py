@@ -57,7 +57,7 @@ def disband(ctx: Context, me: Player, house: House, key: str, dice: int) -> None
     ctx.objects.delete(house)
 
 
-@plugin.kind("lot", schema=SCHEMA, search=LOT_INDEXES, index=["state", "gold"])
+@plugin.kind("lot", schema=SCHEMA, search=[*LOT_INDEXES, "seller.words"], index=["state", "gold"])
 class Lot(Holder):
     seller: str = ""
     state: str = "new"
@@ -96,7 +96,10 @@ def expire(ctx: Context, me: Lot) -> None:
 @plugin.method("guilds.search")
 def search(ctx: Context, me: Player, kind: str, after: str | None = None) -> Reply[Page[list[Any]]]:
     searched = {"player": Player, "guild": Guild, "lot": Lot}[kind]
-    return ctx.objects.search(searched, order_by="gold", after=after, limit=4, show=searched.listing)
+    where = {"seller.words has": "stall", "gold !=": None} if kind == "lot" else {}  # true of all lots
+    return ctx.objects.search(
+        searched, where=where, order_by="gold", after=after, limit=4, show=searched.listing
+    )
 
 
 @plugin.method("guilds.browse")

@@ -333,7 +333,7 @@ def test_only_single_stored_values_can_be_searched(path):
     @plugin.kind("lot", search=[path])
     class Lot(Object):
         card: Card
-        tags: list[str]
+        tags: list[Card]
         price: Decimal
         email: str = sensitive("")
         speed: int = transient(0)
@@ -355,3 +355,5 @@ def test_the_guide_s_auction():
     lot = world.create("lot", card=card, price=5, seller="bob")
     page = world.login("ann").call("auction.search", title="o", most=5)
     assert page["items"] == [{"lot": lot, "card": card, "price": 5}]
+    world.create("clan", title="Night Owls", languages=["en"])
+    assert world.login("ann").call("clan.search", text="owls", language="en")["items"] == ["Night Owls"]

@@ -290,7 +290,7 @@ def test_a_client_pages_through_ties() -> None:
     [
         ({"order_by": "-cost"}, "no field 'cost'; its fields: item"),
         ({"where": {"cost <": 1}}, "no field 'cost'"),
-        ({"where": {"price !=": 1}}, "invalid condition 'price !='"),
+        ({"where": {"price <>": 1}}, "invalid condition 'price <>'"),
         ({"where": {"price <": None}}, "'price <' needs a number"),
         ({"where": {"price <": nan}}, "'price <' needs a number"),
         ({"limit": -1}, "`limit` must be a non-negative"),
