@@ -41,17 +41,23 @@ class KindDeclaration:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MethodDeclaration:
-    """A method that clients can call: `@plugin.method`."""
+class ClientOptions:
+    """The options of every method that clients can call; see `Plugin.method`."""
 
     name: str
-    function: Callable[..., Any]
     roles: frozenset[str]
     rate_hz: float
-    source: SourceLine
     guard: str = ""
     gated: bool = True
     payment: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MethodDeclaration(ClientOptions):
+    """A function that clients can call: `@plugin.method`."""
+
+    function: Callable[..., Any]
+    source: SourceLine
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from connserver.limits import MAX_SEND_HZ
 from connserver.plugin.declarations import checked_callback
-from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject, RoomTick
+from connserver.plugin.rooms import DECLARED, ClassMethodDeclaration, RoomObject, RoomTick
 from connserver.plugin.source_lines import SourceLine, source_of
 
 HOOKS: Final = (
@@ -28,7 +28,7 @@ MAX_STEPS_PER_TICK: Final = 6.5
 """Limits `step_hz` relative to the tick rate, so that one tick's inputs do not fill a member's queue."""
 
 
-_Methods = list[tuple[RoomMethod, Callable[..., Any]]]
+_Methods = list[tuple[ClassMethodDeclaration, Callable[..., Any]]]
 _Ticks = list[tuple[RoomTick, Callable[..., Any]]]
 
 
@@ -50,7 +50,7 @@ class RoomDeclaration:
     send_hz: float
     open: bool
     create: bool
-    methods: tuple[tuple[RoomMethod, Callable[..., Any]], ...]
+    methods: tuple[tuple[ClassMethodDeclaration, Callable[..., Any]], ...]
     ticks: tuple[tuple[RoomTick, Callable[..., Any]], ...]
     source: SourceLine
 
@@ -122,7 +122,7 @@ def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Tick
             continue  # since Python 3.14, reading these evaluates names that the module may define later
         function: Any = getattr(cls, attribute, None)
         declared = declaration_of(cls, attribute) if callable(function) else None
-        if isinstance(declared, RoomMethod):
+        if isinstance(declared, ClassMethodDeclaration):
             methods.append((declared, checked_callback(function, declared.name)))
         elif isinstance(declared, RoomTick):
             ticks.append((declared, checked_callback(function, f"{name}.{attribute}")))
@@ -135,9 +135,6 @@ def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Tick
                 f"room {name}: the server never calls {attribute}; write {' or '.join(suggestions)}, or "
                 'prefix the name of a helper method with "_"'
             )
-    for declared, function in methods:
-        if [other.name for other, _ in methods].count(declared.name) > 1:
-            source_of(function).refuse(f"room {name}: two methods have the name {declared.name}")
     return methods, ticks
 
 
@@ -164,7 +161,7 @@ def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
             )
 
 
-def declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
+def declaration_of(cls: type, attribute: str) -> ClassMethodDeclaration | RoomTick | None:
     """Return the `@method` or `@every` declaration of an attribute, which an override inherits."""
     declarations = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
     return next((declared for declared in declarations if declared is not None), None)
@@ -182,4 +179,6 @@ def have_common_method(first: type, second: type, name: str) -> bool:
     """Whether two room classes inherit the client method `name` from the same base class."""
     common = [base for base in first.__mro__ if base in second.__mro__]
     declarations = (getattr(member, DECLARED, None) for base in common for member in vars(base).values())
-    return any(isinstance(declared, RoomMethod) and declared.name == name for declared in declarations)
+    return any(
+        isinstance(declared, ClassMethodDeclaration) and declared.name == name for declared in declarations
+    )

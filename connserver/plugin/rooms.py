@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
-from connserver.plugin.declarations import as_names, checked_callback
+from connserver.plugin.declarations import ClientOptions, as_names, checked_callback
 from connserver.plugin.source_lines import SourceLine, caller
 from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object
@@ -221,14 +221,10 @@ class RoomObject(Object):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RoomMethod:
+class ClassMethodDeclaration(ClientOptions):
     """A method of a room or another kind that clients call: `@method`."""
 
-    name: str
-    roles: frozenset[str]
-    rate_hz: float
     fast: bool
-    guard: str = ""
     step_hz: float = 0.0
     target: str | Callable[..., Any] = ""
     create: bool = False
@@ -248,6 +244,8 @@ def method(
     rate_hz: float = 0.0,
     fast: bool = False,
     guard: str = "",
+    gated: bool = True,
+    payment: bool = False,
     step_hz: float = 0.0,
     target: str | Callable[..., Any] = "",
     create: bool = False,
@@ -258,7 +256,7 @@ def method(
     In [other kinds](objects.md) it is `def bid(self, ctx, caller: Player, gold: int)`, and the client names
     the object in a field that is called like the kind. The optional `caller` borrows the player who calls.
 
-    * `roles`, `rate_hz`, `guard`: as in `@plugin.method`.
+    * `roles`, `rate_hz`, `guard`, `gated`, `payment`: as in `@plugin.method`.
     * `target`: another name for the object's field, or a function that returns the object's name or `Ref`,
       such as `lambda ctx, me: me.clan`. It runs on the caller, and can take arguments of the call.
     * `create`: a named object is created if it is missing. Rooms and avatars have neither this nor `target`.
@@ -288,14 +286,18 @@ def method(
         source.refuse(
             f"method {name}: `step_hz` needs fast=True, and must be above 0 and at most {MAX_STEP_HZ}"
         )
+    if fast and payment:
+        source.refuse(f"method {name}: an input can be lost, so it cannot be a payment; omit fast=True")
     if isinstance(target, type) or not (isinstance(target, str) or callable(target)):
         source.refuse(f"method {name}: `target` must be the name of an argument, or a function (ctx, me, …)")
-    declared = RoomMethod(
+    declared = ClassMethodDeclaration(
         name=name,
         roles=frozenset(as_names(roles)),
         rate_hz=float(rate_hz),
         fast=fast,
         guard=guard,
+        gated=gated,
+        payment=payment,
         step_hz=float(step_hz),
         target=target,
         create=create,

@@ -286,9 +286,16 @@ class RunContext(Context):
                 )
             )
 
+    def internal_method(self, callback: Callback) -> Method:
+        """Return the method for work that is stored. Raises TypeError, or Refused during an upgrade."""
+        method = self._environment.plugins.internal_of(callback)
+        if method.level:
+            self.require_level(method.level)
+        return method
+
     def plain_method(self, callback: Callback) -> Method:
         """Return the method for a sweep or a message. Raises TypeError if it borrows objects."""
-        method = self.plugins.internal_of(callback)
+        method = self.internal_method(callback)
         if method.signature.borrows:
             raise TypeError(cannot_borrow(method))
         return method
@@ -450,7 +457,7 @@ class RunContext(Context):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
         self.require_level(FeatureLevel.PRIVACY)
 
-    def require_level(self, level: FeatureLevel) -> None:
+    def require_level(self, level: int) -> None:
         """Raise Refused until an upgrade to this feature level is finished."""
         if self.level < level:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
@@ -459,7 +466,7 @@ class RunContext(Context):
     def call(
         self, target: Target, callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> Reply:
-        callee = self.plugins.internal_of(callback)
+        callee = self.internal_method(callback)
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
@@ -657,7 +664,7 @@ class RunContext(Context):
         # Without `me`, only a login handler can wait, and its `then`, which takes a result.
         if self.me is None and not (self.method is self.plugins.login or self.method.signature.takes_result):
             raise ValueError(AdvisesAsking("`then` runs on `me`, and this callback has no `me`; omit `then`"))
-        method = self.plugins.internal_of(then)
+        method = self.internal_method(then)
         if (method.signature.me is None) != (self.me is None):
             leading = "ctx, user: str" if self.me is None else "ctx, me"
             raise TypeError(f"{method.name} cannot be `then` here: its parameters must begin with {leading}")

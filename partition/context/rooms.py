@@ -153,7 +153,7 @@ class RunBot(Bot):
     def join(self, room: str, *, hears: Callback | None = None) -> None:
         on_event = ""
         if hears is not None:
-            method = self._context.plugins.internal_of(hears)
+            method = self._context.internal_method(hears)
             method.signature.check_call({"room": room, "sender": "", "seq": 1, "fields": {}})
             on_event = method.name
         self._act("join", checked_room_name(room), hears=on_event)

@@ -10,6 +10,10 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import MIN_TIMER_PERIOD_S
 from connserver.plugin.checked_calls import checked_timer
 from connserver.plugin.context import Callback, Timer
+from connserver.plugin.rooms import RoomObject
+from connserver.plugin.state import GameState
+from connserver.protocol.objects import Object
+from connserver.world import Entity, Instance
 from partition.declared.plugin_table import take_option
 from partition.kernel.handlers.effects import SetTimer
 
@@ -37,7 +41,8 @@ class RunTimer(Timer):
         at: float | datetime | None = None,
         **arguments: Any,
     ) -> None:
-        method = self._context.plugins.internal_of(callback)
+        method = self._context.internal_method(callback)
+        self._check_owner(callback)
         every_s = take_option("every_s", arguments, method)
         if every_s is not None:
             if not MIN_TIMER_PERIOD_S <= (every_s := self._seconds(every_s)) < inf:
@@ -64,6 +69,18 @@ class RunTimer(Timer):
                 arguments=packed,
                 every_s=every_s or 0.0,
             )
+        )
+
+    def _check_owner(self, callback: Callback) -> None:
+        """Refuse `other.finish`, which would run on the timer's object instead of `other`."""
+        owner = getattr(callback, "__self__", None)
+        if not isinstance(owner, Object) or owner._oid in (self._oid, self._context.me):
+            return
+        if isinstance(owner, RoomObject | Entity | GameState | Instance):
+            return  # released games may rely on that
+        raise TypeError(
+            f"timer {self._name!r}: its method is bound to {owner.ref}, but a timer runs on its own object; "
+            "name the object with ctx.timer(…, on=…), or let it set the timer with ctx.call"
         )
 
     @staticmethod

@@ -28,11 +28,10 @@ from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
-from connserver.plugin.state import GameState
 from connserver.protocol.ids import ObjectId, format_oid, local_of, named_id, object_id, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance
+from connserver.world import Instance
 from partition.declared.legacy import Conversions
 from partition.declared.world_table import EntityKind, StateKind, WorldKind
 from partition.kernel.handlers.arguments import Parameter
@@ -197,9 +196,11 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     plugins: dict[str, str] = field(default_factory=dict)
     methods: dict[str, Method] = field(default_factory=dict)
     by_function: dict[Any, Method] = field(default_factory=dict)
-    """Internal methods by their function; those of rooms also by (class, function)."""
+    """Internal methods by their function; those of rooms and ordinary kinds also by (class, function)."""
+    helpers: dict[Any, str] = field(default_factory=dict)
+    """By function, why a `(self, ctx, …)` method is not an internal method."""
     declared_internals: list[Method] = field(default_factory=list)
-    """Those with `@plugin.internal`. The methods of rooms and entities may be mere helpers."""
+    """Those with `@plugin.internal`. The methods of classes may be mere helpers."""
     periodic_tasks: dict[str, Every] = field(default_factory=dict)
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)
@@ -304,26 +305,28 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         owner = getattr(callback, "__self__", None)
         if isinstance(callback, str):
             method = self.internals.get(callback)
-        elif isinstance(owner, RoomObject):
-            method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
-        elif isinstance(owner, (Entity, GameState, Instance)):
-            method = self.by_function.get(getattr(callback, "__func__", None))
+        elif isinstance(owner, Object):
+            function = getattr(callback, "__func__", None)
+            method = self.by_function.get((type(owner), function)) or self.by_function.get(function)
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject | Entity | GameState | Instance):
-            raise TypeError(
-                f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
-                "(self, ctx, …), with types that can be stored"
-            )
         if method is None:
-            name = callback if isinstance(callback, str) else getattr(callback, "__name__", repr(callback))
-            remedy = "declare it with @plugin.internal"
-            if name in self.methods or hasattr(owner, "plugin"):
-                remedy += ", or if it belongs to a part, call that directly, as in friends.add(ctx, me, name)"
-            elif any(hasattr(cls, name) for cls in self.kinds.by_class):
-                remedy += ", as a function (ctx, me, …) outside its class"
-            raise TypeError(f"{name} is not an internal method of an attached plugin; {remedy}")
+            raise TypeError(self._why_not_internal(callback))
         return method
+
+    def _why_not_internal(self, callback: Callable[..., Any] | str) -> str:
+        name = callback if isinstance(callback, str) else getattr(callback, "__name__", repr(callback))
+        function = getattr(callback, "__func__", callback)
+        owner = getattr(callback, "__self__", None)
+        if function in self.helpers:
+            return f"the server cannot call {name}: {self.helpers[function]}"
+        is_method = any(getattr(cls, name, None) is function for cls in self.kinds.by_class)
+        if is_method or isinstance(owner, Object):
+            return f"the server cannot call {name}: its parameters must be (self, ctx, …), with these names"
+        remedy = "declare it with @plugin.internal"
+        if name in self.methods or hasattr(owner, "plugin"):
+            remedy += ", or if it belongs to a part, call that directly, as in friends.add(ctx, me, name)"
+        return f"{name} is not an internal method of an attached plugin; {remedy}"
 
     def background_of(self, function: Callable[..., Any] | str) -> str:
         """The full name of the background function with this function or name; TypeError if there is none."""

@@ -272,6 +272,7 @@ class Calls:
             position=call.position,
             awaited_by=call.then,
             is_visit=call.is_visit,
+            is_forwarded=call.is_forwarded,
         )
         method = self._outcomes.dispatcher.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):

@@ -214,6 +214,7 @@ class Executor:
             sender=former.sender if former else 0,
             position=former.position if former else 0,
             is_visit=former is not None and former.is_visit,
+            is_forwarded=former is not None and former.is_forwarded,
         )
         if isinstance(again, Work):
             call = again.restarted(replace(call, failures=again.failures))

@@ -37,6 +37,7 @@ from partition.features.sessions.deletion_handlers import with_last_fields
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.log_attribution import log_as
 from partition.kernel.handlers.methods import BackgroundFunction, DurableFunction, Method
+from partition.loading.class_methods import ClassMethods, base_of, with_options
 from partition.loading.gate_assembly import gate_method
 from partition.loading.http_assembly import add_http
 from partition.loading.kind_assembly import (
@@ -138,6 +139,11 @@ def _build(
     choose_user_kind(table, listed)
     for plugin in listed:
         add_object_methods(plugin, table, is_running=plugin.name in running)
+    for plugin in listed:
+        for declared in plugin.kinds:
+            if base_of(declared.cls) is Object:
+                ClassMethods(declared.cls, plugin, table).add_internals()
+    _check_namesakes(table)
     _check_visible(table, kinds)
     table.deletions[:] = [with_last_fields(method, table) for method in table.deletions]
     _check_borrowing(table)
@@ -222,17 +228,8 @@ class _Callbacks:
 
     def _add_method(self, declared: MethodDeclaration) -> None:
         refuse_taken(declared.name, declared.source, self._table)
-        self._table.methods[declared.name] = self._method(
-            declared.name,
-            declared.function,
-            declared.source,
-            internal=False,
-            roles=declared.roles,
-            rate_hz=declared.rate_hz,
-            guard=declared.guard,
-            gated=declared.gated,
-            payment=declared.payment,
-        )
+        method = self._method(declared.name, declared.function, declared.source, internal=False)
+        self._table.methods[declared.name] = with_options(method, declared)
 
     def _add_internal(self, declared: InternalDeclaration) -> None:
         if other := self._table.internals.get(declared.name):
@@ -429,6 +426,17 @@ def _kinds_of_every(
             "plugin declares no kind; add kind=…"
         )
     return kinds
+
+
+def _check_namesakes(table: PluginTable) -> None:
+    """Raise PluginLoadError if gates, which know only a method's name, could not tell whether to run."""
+    for method in table.client_methods():
+        other = table.methods[method.name]
+        if method.is_gated != other.is_gated:
+            method.source.refuse(
+                f"method {method.name}: `gated` or `payment` differs in {method.room} and {other.room}; "
+                "give both the same options, or different names"
+            )
 
 
 def _check_borrowing(table: PluginTable) -> None:

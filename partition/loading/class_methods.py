@@ -1,4 +1,11 @@
-"""Registers the methods of entities and states, which need no `@plugin.internal`."""
+"""Loads the methods of a class, whether it is a user, a room, an entity, a state or any other kind.
+
+Each `(self, ctx, …)` method becomes an internal method with the stored name `PLUGIN.KIND.METHOD`, which
+timers, calls and `then` can run. One whose parameters cannot be stored is a mere helper, and no mistake.
+
+A `@method` also becomes a client method. A client reaches its own user, room or avatar directly, and any
+other object through `object_methods`.
+"""
 
 from __future__ import annotations
 
@@ -8,74 +15,207 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from connserver.errors import PluginLoadError
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.plugin.declarations import ClientOptions
 from connserver.plugin.registry import Plugin
-from connserver.plugin.source_lines import SourceLine, source_of
+from connserver.plugin.room_declarations import declaration_of
+from connserver.plugin.rooms import ClassMethodDeclaration, RoomObject
+from connserver.plugin.source_lines import source_of
 from connserver.plugin.state import GameState
 from connserver.protocol.introspection import parameters_of
 from connserver.protocol.objects import Object
 from connserver.world import Avatar, Entity, Instance
+from partition.context.checks import context_first
 from partition.declared.plugin_table import PluginTable
-from partition.kernel.handlers.arguments import Signature
-from partition.kernel.handlers.methods import Method
-from partition.loading.signatures import read_room_signature
-from partition.objects.schema.kinds import Kind
+from partition.kernel.handlers.methods import Method, is_server_code
+from partition.loading.rename_assembly import former_method_names
+from partition.loading.signatures import read_method_signature
 
 HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
-"""The handlers with the parameters `(self, ctx)` that the server calls."""
+"""The handlers of entities with the parameters `(self, ctx)` that the server calls."""
 CREATING: Final = ("claim", "_cs_create")
 """The methods of an `Instance` that create it."""
 
 
-def add_internal_methods(
-    cls: type[Object], kind: Kind, plugin: Plugin, table: PluginTable
-) -> dict[str, Method]:
-    """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
-    methods = {}
-    base = next(base for base in (GameState, Instance, Entity) if issubclass(cls, base))
-    for attribute, function in inspect.getmembers(cls, inspect.isfunction):
-        is_hook = attribute in (*HOOKS, "on_start") and hasattr(
-            Avatar if issubclass(cls, Avatar) else base, attribute
-        )
-        is_hook = is_hook or (attribute == "on_arrive" and issubclass(cls, Entity) and cls._has_on_arrive)
-        if not is_hook and list(parameters_of(function))[1:2] != ["ctx"]:
-            continue
-        label, source = f"{plugin.name}.{kind.name}.{attribute}", source_of(function)
-        try:
-            signature = read_room_signature(function, label, source, cls, member=False, internal=True)
-        except PluginLoadError:
-            if is_hook:
-                raise
-            continue  # a helper, with parameters that cannot be stored
-        if is_hook:
-            _check_hook(attribute, signature, label, source)
-        owners = [owner for owner in cls.__mro__ if attribute in vars(owner)]
-        # It runs on every class that shares the method, and calls that class's override.
-        target = owners[-1] if issubclass(owners[-1], Object) else base
-        method = methods[attribute] = table.internals[label] = Method(
-            name=label,
-            plugin=plugin.name,
-            version=plugin.version,
-            function=calling(attribute),
-            attribute=attribute,
+def base_of(cls: type[Object]) -> type[Object]:
+    """Return the server's base class of a kind. That of users and other ordinary kinds is Object."""
+    bases = (RoomObject, GameState, Instance, Entity)
+    return next((base for base in bases if issubclass(cls, base)), Object)
+
+
+def with_options(method: Method, declared: ClientOptions) -> Method:
+    """Return a handler with the options that `@method` and `@plugin.method` have in common."""
+    return replace(
+        method,
+        roles=declared.roles,
+        rate_hz=declared.rate_hz,
+        guard=declared.guard,
+        gated=declared.gated,
+        payment=declared.payment,
+    )
+
+
+class ClassMethods:
+    """Makes handlers of the form `(ctx, me, …)` from the methods of one class."""
+
+    def __init__(self, cls: type[Object], plugin: Plugin, table: PluginTable) -> None:
+        self._cls = cls
+        self._base = base_of(cls)
+        self._plugin = plugin
+        self._table = table
+
+    def handler(
+        self, name: str, function: Callable[..., Any], *, member: bool = False, internal: bool = False
+    ) -> Method:
+        """Return a handler that runs exactly this function. Raises PluginLoadError if it does not fit."""
+        source = source_of(function)
+        return Method(
+            name=name,
+            plugin=self._plugin.name,
+            version=self._plugin.version,
+            function=context_first(function),
+            unbound=function,
             source=source,
-            signature=replace(signature, me=target),
-            create=base is Instance and attribute in CREATING,
+            signature=read_method_signature(
+                function, name, source, self._cls, member=member, internal=internal
+            ),
         )
-        for owner in owners:
-            if inspect.isfunction(vars(owner)[attribute]):
-                table.by_function.setdefault(vars(owner)[attribute], method)
-    return methods
+
+    def method(self, name: str, attribute: str, *, member: bool = False, internal: bool = False) -> Method:
+        """Like `handler`, but an object of a subclass runs its override."""
+        method = self.handler(name, getattr(self._cls, attribute), member=member, internal=internal)
+        if self._base is RoomObject:
+            return method  # released rooms may have overrides with other parameters
+        return replace(method, function=_calling(attribute), attribute=attribute)
+
+    # --- for clients ---
+
+    def client_methods(self, room: str) -> dict[str, Method]:
+        """Return the `@method`s of a room or an avatar, which clients call in this `room`, by their names."""
+        methods: dict[str, Method] = {}
+        for attribute, function in inspect.getmembers(self._cls, inspect.isfunction):
+            declared = declaration_of(self._cls, attribute)
+            if not isinstance(declared, ClassMethodDeclaration):
+                continue
+            if declared.name in methods:
+                kind = self._table.kinds.of_class(self._cls)
+                sort = "room" if self._base is RoomObject else "avatar"
+                source_of(function).refuse(f"{sort} {kind.name}: two methods have the name {declared.name}")
+            methods[declared.name] = replace(self.client_method(attribute, declared), room=room)
+        return methods
+
+    def client_method(self, attribute: str, declared: ClassMethodDeclaration) -> Method:
+        """Return a `@method` with its options. Raises PluginLoadError if this class cannot have them."""
+        method = self.method(declared.name, attribute, member=self._base is RoomObject)
+        if problem := self._problem_of(declared):
+            method.source.refuse(f"method {declared.name}: {problem}")
+        return replace(with_options(method, declared), fast=declared.fast, step_hz=declared.step_hz)
+
+    def _problem_of(self, declared: ClassMethodDeclaration) -> str:
+        is_joined = issubclass(self._cls, RoomObject | Avatar)
+        if declared.fast and not is_joined:
+            return "fast=True is for rooms and avatars; omit it"
+        if declared.step_hz and self._base is not RoomObject:
+            return "`step_hz` is for rooms; avatars move along routes"
+        if is_joined and (declared.target or declared.create):
+            return "it runs on the caller's own room or avatar; omit `target` and `create`"
+        return ""
+
+    # --- for timers, calls and `then` ---
+
+    def add_internals(self) -> dict[str, Method]:
+        """Register each `(self, ctx, …)` method, and return them by their attributes."""
+        methods = {}
+        for attribute, function in inspect.getmembers(self._cls, inspect.isfunction):
+            if self._is_hook(attribute):
+                methods[attribute] = self._internal(attribute)
+                _check_hook(methods[attribute])
+            elif self._is_candidate(attribute, function):
+                try:
+                    methods[attribute] = self._internal(attribute)
+                except Exception as error:  # a helper can have any annotations, which evaluate game code
+                    self._table.helpers[function] = str(error)
+        for attribute, method in methods.items():
+            self._register(attribute, method)
+        return methods
+
+    def _is_hook(self, attribute: str) -> bool:
+        """Whether the server runs this method through its internal handler, as in entities and states."""
+        if self._base in (RoomObject, Object):
+            return False
+        if attribute == "on_arrive":
+            return issubclass(self._cls, Entity) and self._cls._has_on_arrive
+        base = Avatar if issubclass(self._cls, Avatar) else self._base
+        return attribute in (*HOOKS, "on_start") and hasattr(base, attribute)
+
+    def _is_candidate(self, attribute: str, function: Callable[..., Any]) -> bool:
+        owner = self._owners(attribute)[0]
+        if self._base is RoomObject:
+            # Released rooms may have another name for `ctx`.
+            return owner not in RoomObject.__mro__ and vars(owner)[attribute] is function
+        if self._base is Object and is_server_code(function):
+            return False  # built-in parts declare theirs, because a stored name can never change
+        return list(parameters_of(function))[1:2] == ["ctx"]
+
+    def _internal(self, attribute: str) -> Method:
+        kind = self._table.kinds.of_class(self._cls)
+        method = self.method(f"{self._plugin.name}.{kind.name}.{attribute}", attribute, internal=True)
+        declared = declaration_of(self._cls, attribute)
+        return replace(
+            method,
+            payment=isinstance(declared, ClientOptions) and declared.payment,
+            signature=replace(method.signature, me=self._class_of_targets(attribute)),
+            create=self._base is Instance and attribute in CREATING,
+            level=FeatureLevel.RESTORES if self._base is Object else 0,
+        )
+
+    def _class_of_targets(self, attribute: str) -> type[Object]:
+        """Return the class whose objects can run a method, which includes other kinds that inherit it."""
+        owners = self._owners(attribute)
+        if self._base is RoomObject:
+            return owners[0] if issubclass(owners[0], RoomObject) else self._cls
+        if self._base is Object or issubclass(owners[-1], Object):
+            return owners[-1]
+        return self._base
+
+    def _register(self, attribute: str, method: Method) -> None:
+        table = self._table
+        functions = [vars(owner)[attribute] for owner in self._owners(attribute)]
+        if self._base in (RoomObject, Object):
+            if self._is_taken(method):
+                table.helpers[functions[0]] = f"its stored name {method.name} is another method's; rename it"
+                return
+            method = table.internals.setdefault(method.name, method)  # a `@method` is there already
+            table.by_function[self._cls, functions[0]] = method
+        else:
+            table.internals[method.name] = method
+        if not method.attribute:
+            del functions[1:]  # it cannot stand for the functions that it overrides
+        for function in filter(inspect.isfunction, functions):
+            known = table.by_function.setdefault(function, method)
+            # An earlier ordinary kind overrides it, perhaps with optional parameters that this one lacks.
+            if known.level and known.unbound is not function and method.unbound is function:
+                table.by_function[function] = method
+
+    def _is_taken(self, method: Method) -> bool:
+        """Whether stored work with a method's name means another function."""
+        if other := self._table.internals.get(method.name):
+            return not other.attribute
+        # In other classes, the rename is refused. Here, released games may have kept a helper of that name.
+        return self._base is Object and method.name in former_method_names(self._plugin)
+
+    def _owners(self, attribute: str) -> list[type]:
+        """Return the classes that define an attribute, nearest first."""
+        return [owner for owner in self._cls.__mro__ if attribute in vars(owner)]
 
 
-def _check_hook(attribute: str, signature: Signature, label: str, source: SourceLine) -> None:
-    allowed = [("purpose", str)] if attribute == "on_arrive" else []
-    parameters = [(parameter.name, parameter.annotation) for parameter in signature.parameters]
-    if signature.takes_result or parameters not in ([], allowed):
+def _check_hook(hook: Method) -> None:
+    allowed = [("purpose", str)] if hook.attribute == "on_arrive" else []
+    parameters = [(parameter.name, parameter.annotation) for parameter in hook.signature.parameters]
+    if hook.signature.takes_result or parameters not in ([], allowed):
         other = ' or (self, ctx, purpose: str = "")' if allowed else ""
-        source.refuse(f"{label}: its parameters must be (self, ctx){other}")
+        hook.source.refuse(f"{hook.name}: its parameters must be (self, ctx){other}")
 
 
-def calling(attribute: str) -> Callable[..., Any]:
-    """Return a handler that calls a method of `me`."""
+def _calling(attribute: str) -> Callable[..., Any]:
     return lambda ctx, me, /, *positional, **keywords: getattr(me, attribute)(ctx, *positional, **keywords)

@@ -19,11 +19,11 @@ from connserver.plugin.declarations import (
 from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
-from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject, RoomTick
+from connserver.plugin.rooms import DECLARED, RoomObject, RoomTick
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.protocol.introspection import parameters_of
-from connserver.world import Avatar, Entity
+from connserver.world import Entity
 from partition.declared.plugin_table import PluginTable
 from partition.loading.class_attributes import check_attribute
 
@@ -88,11 +88,6 @@ def _check_method(
             source_of(function),
             f"kind {kind.name}: @every is for rooms, so nothing calls {name}; write a function outside of "
             "the class, with @plugin.every",
-        )
-    has_target = isinstance(declared, RoomMethod) and (declared.target or declared.create)
-    if has_target and issubclass(kind.cls, RoomObject | Avatar):
-        source_of(function).refuse(
-            f"kind {kind.name}: {name} runs on the caller's own room or avatar; omit `target` and `create`"
         )
     if name == "__post_init__":
         source_of(function).warn(

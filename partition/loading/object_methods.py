@@ -1,4 +1,4 @@
-"""Prepares the `@method`s of all kinds other than rooms and avatars.
+"""Lets clients reach the `@method`s of all kinds other than rooms and avatars.
 
 Each becomes two handlers. The *forwarder* is an ordinary client method of the user or the avatar, so roles,
 rate limits, guards and the reply cache apply. It chooses the object, and returns a call of the *callee*, an
@@ -11,7 +11,7 @@ the forwarder supplies `caller`, and the name with which an object is created.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -20,8 +20,7 @@ from msgspec.structs import asdict, replace
 from connserver.errors import ClientError, InvalidName, PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Reply
-from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject
-from connserver.plugin.source_lines import source_of
+from connserver.plugin.rooms import DECLARED, ClassMethodDeclaration, RoomObject
 from connserver.plugin.state import GameState
 from connserver.protocol.annotations import Primitive
 from connserver.protocol.ids import is_oid
@@ -37,10 +36,10 @@ from partition.kernel.handlers.arguments import NAME_ARGUMENT, Parameter, Signat
 from partition.kernel.handlers.effects import Call
 from partition.kernel.handlers.methods import Method
 from partition.kernel.handlers.missing_objects import MAX_NAME_CHARS
-from partition.loading.class_methods import calling
+from partition.loading.class_methods import ClassMethods
 from partition.loading.kind_assembly import require_defaults
 from partition.loading.room_assembly import refuse_taken
-from partition.loading.signatures import read_room_signature, read_signature
+from partition.loading.signatures import read_signature
 from partition.objects.schema.kinds import Kind
 
 CALLER: Final = "caller"
@@ -73,14 +72,15 @@ def add_object_methods(plugin: Plugin, table: PluginTable, *, is_running: bool) 
             attribute: base
             for base in reversed(cls.__mro__)
             for attribute, function in vars(base).items()
-            if inspect.isfunction(function) and isinstance(getattr(function, DECLARED, None), RoomMethod)
+            if inspect.isfunction(function)
+            and isinstance(getattr(function, DECLARED, None), ClassMethodDeclaration)
         }
         for attribute, owner in owners.items():
             if getattr(cls, attribute) is not None:
                 heirs.setdefault((owner, attribute), []).append(table.kinds.of_class(cls))
     for (owner, attribute), kinds in heirs.items():
         try:
-            _ObjectMethod(owner, attribute, kinds, table).add(plugin)
+            _ObjectMethod(owner, attribute, kinds, plugin, table).add()
         except PluginLoadError as error:
             if not is_running:
                 raise
@@ -91,46 +91,36 @@ def add_object_methods(plugin: Plugin, table: PluginTable, *, is_running: bool) 
 class _ObjectMethod:
     """One declaration in the class `owner`, and the `kinds` that inherit it."""
 
-    def __init__(self, owner: type, attribute: str, kinds: list[Kind], table: PluginTable) -> None:
-        self._table, self._attribute, self._kinds = table, attribute, kinds
-        self._declared: RoomMethod = getattr(vars(owner)[attribute], DECLARED)
+    def __init__(
+        self, owner: type, attribute: str, kinds: list[Kind], plugin: Plugin, table: PluginTable
+    ) -> None:
+        self._table = table
+        self._kinds = kinds
+        self._declared: ClassMethodDeclaration = getattr(vars(owner)[attribute], DECLARED)
         self._cls: type[Object] = kinds[0].cls if len(kinds) == 1 else owner
-        self._function = getattr(self._cls, attribute)
-        self._source = source_of(self._function)
-        self._signature = read_room_signature(
-            self._function, self._declared.name, self._source, self._cls, member=False
-        )
+        self._method = ClassMethods(self._cls, plugin, table).client_method(attribute, self._declared)
+        self._source = self._method.source
+        self._signature = self._method.signature
         self._parameters = {each.name: each for each in self._signature.parameters}
         self._caller = self._parameters.pop(CALLER, None)
 
-    def add(self, plugin: Plugin) -> None:
-        declared, table = self._declared, self._table
-        self._check(plugin)
-        callee = Method(
-            name=f"{plugin.name}.{self._kinds[0].name}.{self._attribute}",
-            plugin=plugin.name,
-            version=plugin.version,
-            function=calling(self._attribute),
-            unbound=self._function,
-            attribute=self._attribute,
-            source=self._source,
-            signature=self._signature,
-            create=declared.create,
-        )
-        public = replace(
-            callee,
-            name=declared.name,
-            attribute="",
-            create=False,
-            roles=declared.roles,
-            rate_hz=declared.rate_hz,
-            guard=declared.guard,
-        )
+    def add(self) -> None:
+        declared = self._declared
+        table = self._table
+        self._check()
+        public = replace(self._method, attribute="")
         if self._cls is table.kind_of_user().cls and not (self._caller or declared.target):
             table.methods[declared.name] = public  # as with an avatar, `self` is the caller
         else:
-            self._add_forwarders(public, callee)
-        table.with_object_methods[plugin.name] = declared.name
+            self._add_forwarders(public, self._callee())
+        table.with_object_methods[public.plugin] = declared.name
+
+    def _callee(self) -> Method:
+        """Return the internal method. The forwarder has checked who may call it."""
+        method = self._method
+        name = f"{method.plugin}.{self._kinds[0].name}.{method.attribute}"
+        create = self._declared.create
+        return replace(method, name=name, create=create, roles=frozenset(), rate_hz=0.0, guard="")
 
     def _add_forwarders(self, public: Method, callee: Method) -> None:
         table, target = self._table, self._target()
@@ -150,16 +140,14 @@ class _ObjectMethod:
             table.methods.setdefault(public.name, forwarder)
             if world:
                 table.worlds[world].methods[public.name] = forwarder
-        table.internals[callee.name] = table.by_function[self._function] = callee
+        table.internals[callee.name] = table.by_function[callee.unbound] = callee
         table.declared_internals.append(callee)
 
-    def _check(self, plugin: Plugin) -> None:
+    def _check(self) -> None:
         declared, cls, table = self._declared, self._cls, self._table
         refuse_taken(declared.name, self._source, table)
-        if table.conversions[plugin.name].is_legacy:
+        if table.conversions[self._method.plugin].is_legacy:
             self._refuse("the release that stored this plugin ignored it; reload edited code to enable it")
-        if declared.fast:
-            self._refuse("fast=True is for rooms and avatars; omit it")
         if self._signature.rest:
             self._refuse("it cannot have **fields; declare each argument")
         if not issubclass(cls, Object) or len(table.kinds.names_of(cls)) > len(self._kinds):
@@ -181,13 +169,12 @@ class _ObjectMethod:
         players = {name: world.avatar.cls for name, world in table.worlds.items()} | {
             "": table.kind_of_user().cls
         }
-        for each in () if self._caller else self._signature.borrows:
-            if not each.keyword and any(issubclass(cls, each.borrowed or ()) for cls in players.values()):
-                self._refuse(
-                    f"a client could pass any player as `{each.name}`; name it `{CALLER}` if it is the one "
-                    "who calls, or else put it after `*`"
-                )
-        wanted = {target.me, (self._caller and self._caller.borrowed) or Object} - {Object}
+        if not self._caller:
+            self._refuse_lookalikes(players.values())
+        wanted = {target.me}
+        if self._caller and self._caller.borrowed:
+            wanted.add(self._caller.borrowed)
+        wanted.discard(Object)
         if not wanted and issubclass(self._cls, Entity):
             wanted = {players[table.entities[self._kinds[0].cls].declared.world.name]}
         origins = {
@@ -203,6 +190,15 @@ class _ObjectMethod:
         if any(each.name == "room" for each in (*target.parameters, *self._parameters.values())):
             self._refuse("the argument `room` names the caller's world; choose another name")
         return origins
+
+    def _refuse_lookalikes(self, players: Collection[type[Object]]) -> None:
+        """Refuse a parameter that its author may take for the caller."""
+        for each in self._signature.borrows:
+            if not each.keyword and any(issubclass(cls, each.borrowed or ()) for cls in players):
+                self._refuse(
+                    f"a client could pass any player as `{each.name}`; name it `{CALLER}` if it is the one "
+                    "who calls, or else put it after `*`"
+                )
 
     def _target(self) -> _Target:
         target, cls, table = self._declared.target, self._cls, self._table
@@ -274,6 +270,7 @@ def _forward(
             deferred=False,
             named=chosen.named if is_plain_name else "",
             sender=me.oid,
+            is_forwarded=True,
         )
     )
     return reply

@@ -58,6 +58,11 @@ def _rename_methods(plugin: Plugin, table: PluginTable) -> None:
             table.stored_backgrounds[name] = stored
 
 
+def former_method_names(plugin: Plugin) -> set[str]:
+    """Return the full names that a plugin's renamed methods have had."""
+    return {_full_name(old, plugin) for renamed, _ in plugin.renamed_methods for old in renamed}
+
+
 def _full_name(name: str, plugin: Plugin) -> str:
     """Return the name in the table of FUNCTION or KIND.METHOD. The kind can have any of its names."""
     kind, dot, method = name.partition(".")

@@ -1,28 +1,23 @@
-"""Prepares the kinds of rooms that plugins declare: their methods, hooks and ticks.
-
-A method of a room object has the parameters `(self, ctx, member, …)`. Here it gets the form of the other
-callbacks, `(ctx, me, member, …)`, so that the dispatcher executes it like them.
-"""
+"""Prepares the kinds of rooms that plugins declare: their hooks, ticks and matchmaking fields."""
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from typing import Any, cast
 
 from msgspec.structs import replace
 
-from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import FALLBACK, HOOKS, RoomDeclaration, has_hook, have_common_method
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from partition.context.checks import IN_ROOM_JOIN, as_check, context_first
 from partition.declared.plugin_table import Every, PluginTable, RoomKind
-from partition.kernel.handlers.arguments import Parameter, Signature, argument
+from partition.kernel.handlers.arguments import Parameter, argument
 from partition.kernel.handlers.methods import Method
+from partition.loading.class_methods import ClassMethods
 from partition.loading.kind_assembly import require_defaults
-from partition.loading.signatures import read_room_signature, type_hints
+from partition.loading.signatures import type_hints
 from partition.objects.schema.kinds import REQUIRED, Kind
 
 WITHOUT_MEMBER = ("on_create", "on_start", "on_end")
@@ -36,21 +31,9 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
     kind = table.kinds.of_class(declared.cls)
     why = f"rooms of kind {declared.name} are created when a user joins"
     require_defaults(kind, declared.source, why, given=declared.by)
-    builder = _Methods(declared, plugin)
-    methods = {
-        method.name: builder.method(
-            method.name,
-            function,
-            source_of(function),
-            member=True,
-            roles=method.roles,
-            rate_hz=method.rate_hz,
-            guard=method.guard,
-            fast=method.fast,
-            step_hz=method.step_hz,
-        )
-        for method, function in declared.methods
-    }
+    loader = ClassMethods(declared.cls, plugin, table)
+    builder = _Hooks(declared, loader)
+    methods = loader.client_methods(declared.name)
     for name, method in methods.items():
         refuse_taken(name, method.source, table, declared.cls)
         table.methods.setdefault(name, method)
@@ -70,30 +53,14 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
     for tick, function in declared.ticks:
         name = f"{declared.name}.{function.__name__}"
         source = source_of(function)
-        run = builder.method(name, function, source, member=False)
+        run = builder.handler(name, function, member=False)
         _refuse_parameters(run, source, "(self, ctx)")
         if name in table.periodic_tasks:
             source.refuse(f"{name}: two periodic callbacks have this name; rename one")
         table.periodic_tasks[name] = Every(
             method=run, period_s=tick.period_s, kinds=(kind,), where={}, each=True
         )
-
-    _add_own_methods(declared, builder, table)
-
-
-def _add_own_methods(declared: RoomDeclaration, builder: _Methods, table: PluginTable) -> None:
-    """Let timers, calls and `then` run the methods of the class, as far as they can have such parameters."""
-    for base in declared.cls.__mro__[: declared.cls.__mro__.index(RoomObject)]:
-        for attribute, function in vars(base).items():
-            if not inspect.isfunction(function) or getattr(declared.cls, attribute) is not function:
-                continue
-            try:
-                method = builder.internal(attribute, function, base)
-            except PluginLoadError:
-                continue
-            if table.internals.setdefault(method.name, method) is method:
-                table.by_function[declared.cls, function] = method
-                table.by_function.setdefault(function, method)
+    loader.add_internals()
 
 
 def refuse_taken(
@@ -150,56 +117,22 @@ def _refuse_parameters(method: Method, source: SourceLine, expected: str) -> Non
         source.refuse(f"{method.name}: its parameters must be {expected}")
 
 
-class _Methods:
-    """Makes the callbacks of one kind of room."""
+class _Hooks:
+    """Makes the handlers that the server calls in one kind of room."""
 
-    def __init__(self, declared: RoomDeclaration, plugin: Plugin) -> None:
+    def __init__(self, declared: RoomDeclaration, loader: ClassMethods) -> None:
         self._declared = declared
-        self._plugin = plugin
+        self._loader = loader
 
-    def method(
-        self, name: str, function: Callable[..., Any], source: SourceLine, *, member: bool, **options: Any
-    ) -> Method:
-        """A method of the class as a callback `(ctx, me, …)`."""
-        signature = read_room_signature(function, name, source, self._declared.cls, member=member)
-        return self._method(name, function, source, signature, room=self._declared.name, **options)
-
-    def _method(
-        self,
-        name: str,
-        function: Callable[..., Any],
-        source: SourceLine,
-        signature: Signature,
-        **options: Any,
-    ) -> Method:
-        return Method(
-            name=name,
-            plugin=self._plugin.name,
-            version=self._plugin.version,
-            function=context_first(function),
-            unbound=function,
-            source=source,
-            signature=signature,
-            **options,
-        )
-
-    def internal(self, name: str, function: Callable[..., Any], owner: type) -> Method:
-        """A method that only plugins can call; PluginLoadError if it cannot have the parameters.
-
-        `owner`: the class that defines it. It can run on the objects of all kinds that inherit from that.
-        """
-        source, cls = source_of(function), self._declared.cls
-        label = f"{self._plugin.name}.{self._declared.name}.{name}"
-        signature = read_room_signature(function, label, source, cls, member=False, internal=True)
-        if issubclass(owner, RoomObject):
-            signature = replace(signature, me=owner)
-        return self._method(label, function, source, signature)
+    def handler(self, name: str, function: Callable[..., Any], *, member: bool) -> Method:
+        """A hook or a tick as a callback `(ctx, me, …)`."""
+        return replace(self._loader.handler(name, function, member=member), room=self._declared.name)
 
     def hook(self, hook: str) -> Method:
         """A hook that the class overrides."""
         function, member = getattr(self._declared.cls, hook), hook not in WITHOUT_MEMBER
         source = source_of(function)
-        callback = self.method(f"{self._declared.name}.{hook}", function, source, member=member)
+        callback = self.handler(f"{self._declared.name}.{hook}", function, member=member)
         if hook in WITH_ARGUMENTS:
             return _deciding(callback, function)
         _refuse_parameters(callback, source, "(self, ctx, member)" if member else "(self, ctx)")
@@ -216,7 +149,7 @@ class _Methods:
             check_creation(me, ctx)
             check_join(me, ctx, member, *positional, **keywords)
 
-        callback = self.method(f"{self._declared.name}.on_join", on_join, source_of(on_join), member=True)
+        callback = self.handler(f"{self._declared.name}.on_join", on_join, member=True)
         callback = replace(callback, signature=replace(callback.signature, also=self._declared.by))
         return replace(callback, function=join) if create else _deciding(callback, on_join)
 

@@ -53,7 +53,7 @@ def read_signature(
     return adapt_signature(signature, function)
 
 
-def read_room_signature(
+def read_method_signature(
     function: Callable[..., Any],
     label: str,
     source: SourceLine,
@@ -62,7 +62,7 @@ def read_room_signature(
     member: bool,
     internal: bool = False,
 ) -> Signature:
-    """Inspect a method of a room object: `(self, ctx)`, or `(self, ctx, member, …)` if `member`."""
+    """Inspect a method of a class: `(self, ctx)`, or `(self, ctx, member, …)` if `member`."""
     leading = ("self", "ctx", "member") if member else ("self", "ctx")
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, leading, label, source)

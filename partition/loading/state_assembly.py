@@ -19,7 +19,7 @@ from connserver.world import Instance, WorldState
 from partition.declared.plugin_table import PluginTable
 from partition.declared.world_table import InstanceKind, StateKind
 from partition.kernel.handlers.methods import Method
-from partition.loading.class_methods import add_internal_methods
+from partition.loading.class_methods import ClassMethods
 from partition.loading.kind_assembly import require_defaults
 from partition.objects.schema.kinds import Kind
 
@@ -36,7 +36,7 @@ def add_state(
 ) -> StateKind:
     """Add a state of the game or of a world. Raises PluginLoadError if it does not fit."""
     kind = table.kinds.of_class(cls)
-    on_start = add_internal_methods(cls, kind, plugin, table)["on_start"]
+    on_start = ClassMethods(cls, plugin, table).add_internals()["on_start"]
     label = f"kind {kind.name} is the state of " + (f"world {world}" if world else "the game")
     require_defaults(kind, source, label)
     for name, field in kind.fields.items():

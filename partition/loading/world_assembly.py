@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
-from connserver.plugin.rooms import RoomMethod
+from connserver.plugin.rooms import ClassMethodDeclaration
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.packing import array_header
 from connserver.world import Avatar, Entity, Instance, Projectile, WorldState
@@ -26,13 +26,11 @@ from partition.features.worlds.entity_copies import read_only_class
 from partition.features.worlds.spawn_points import read_spawn_points
 from partition.features.worlds.world_runs import WorldRuns
 from partition.kernel.handlers.log_attribution import log_as
-from partition.kernel.handlers.methods import Method
-from partition.loading.class_methods import HOOKS, add_internal_methods, calling
+from partition.loading.class_methods import HOOKS, ClassMethods
 from partition.loading.generator_checks import warn_of_randomness
 from partition.loading.kind_assembly import require_defaults
 from partition.loading.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.loading.room_assembly import refuse_taken
-from partition.loading.signatures import read_room_signature
 from partition.loading.state_assembly import add_state, by_map, instance_kind
 from partition.objects.schema.kinds import Kind
 
@@ -81,7 +79,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         source.refuse(f"world {name}: a room or another world has this name; choose another")
     if len(kinds) > MAX_KINDS:
         source.refuse(f"world {name} has {len(kinds)} kinds of entities; at most {MAX_KINDS} are allowed")
-    methods = _client_methods(avatar, plugin)
+    methods = ClassMethods(avatar.cls, plugin, table).client_methods(name)
     for method in methods.values():
         other = table.methods.setdefault(method.name, method)
         if other is not method and other.room not in table.worlds:
@@ -95,7 +93,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
     schema = [(kind.kind.name, kind.public) for kind in kinds]
     state = None if declared.state is None else add_state(declared.state, plugin, table, source, name)
     instances = [
-        instance_kind(cls, kind, add_internal_methods(cls, kind, plugin, table))
+        instance_kind(cls, kind, ClassMethods(cls, plugin, table).add_internals())
         for kind in table.kinds.by_name.values()
         if issubclass(cls := kind.cls, Instance) and cls.DECLARATION.world is declared
     ]
@@ -117,7 +115,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     kind = table.kinds.of_class(cls)
     base = next(base for base in (Avatar, Projectile, Entity) if issubclass(cls, base))
     _check_class(cls, base, kind)
-    handlers = add_internal_methods(cls, kind, plugin, table)
+    handlers = ClassMethods(cls, plugin, table).add_internals()
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
     if issubclass(cls, Avatar) and "on_join" in hooks:
         check = as_check(cls.on_join, IN_AVATAR_JOIN, can_commit=True)
@@ -186,35 +184,10 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
                 known = ", ".join(hook for hook in hooks if hasattr(base, hook))
                 source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
             declared = declaration_of(cls, name)
-            if declared is not None and not (isinstance(declared, RoomMethod) and base is not Projectile):
+            if declared is not None and not (
+                isinstance(declared, ClassMethodDeclaration) and base is not Projectile
+            ):
                 source_of(value).refuse(
                     f"{label}: nothing calls {name}: projectiles have no @method, and instead of @every "
                     "write `think`"
                 )
-
-
-def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
-    methods: dict[str, Method] = {}
-    for attribute, function in inspect.getmembers(avatar.cls, inspect.isfunction):
-        declared, source = declaration_of(avatar.cls, attribute), source_of(function)
-        if not isinstance(declared, RoomMethod):
-            continue
-        if declared.name in methods:
-            source.refuse(f"avatar {avatar.kind.name}: two methods have the name {declared.name}")
-        if declared.step_hz:
-            source.refuse(f"method {declared.name}: `step_hz` is for rooms; avatars move along routes")
-        methods[declared.name] = Method(
-            name=declared.name,
-            plugin=plugin.name,
-            version=plugin.version,
-            function=calling(attribute),
-            attribute=attribute,
-            source=source,
-            signature=read_room_signature(function, declared.name, source, avatar.cls, member=False),
-            roles=declared.roles,
-            rate_hz=declared.rate_hz,
-            guard=declared.guard,
-            fast=declared.fast,
-            room=avatar.declared.world.name,
-        )
-    return methods

@@ -468,6 +468,8 @@ class CallObject(Operation, tag="call"):
     """See `Return`."""
     is_visit: bool = False
     """It is a run of a `ctx.each`. A failure is parked even if it is awaited, because `then` only counts."""
+    is_forwarded: bool = False
+    """It is all that a client's request does; see `partition.loading.object_methods`."""
 
     @property
     def plain_arguments(self) -> Fields:

@@ -277,6 +277,11 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
             kind.plugin: f"kind {kind.name} can be searched by a collection or by words"
             for kind in filter(searches_collections, kinds)
         }
+        | {
+            each.plugin: f"the @method {each.name} has `gated` or `payment`"
+            for each in handlers
+            if each.unbound and not each.is_gated
+        }
         | {kind.plugin: f"kind {kind.name} has reuse_names=False" for kind in kinds if not kind.reuse_names},
     }
     return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}

@@ -13,8 +13,7 @@ from typing import Any, Final
 
 from connserver.devtools.game_types.shapes import ANY, Enumeration, Shapes, one_of, unique_name
 from connserver.plugin import Reply, Result
-from connserver.plugin.room_declarations import declaration_of
-from connserver.plugin.rooms import RoomMethod, RoomObject
+from connserver.plugin.rooms import RoomObject
 from connserver.protocol.annotations import (
     MapOf,
     Member,
@@ -144,7 +143,7 @@ class _Reader:
         chunk_methods = {f"{name}.chunk" for name in table.worlds}  # only the libraries call these
         for name, method in sorted(table.methods.items()):
             if not method.room and name not in chunk_methods:
-                methods.append(self._object_method(method) or self._method(name, method.function, 2))
+                methods.append(self._client_method(method))
         worlds = tuple(self._world(world) for _, world in sorted(table.worlds.items()))
         states = {
             state.name: self._shared(class_name(state.name), state.kind)
@@ -155,15 +154,9 @@ class _Reader:
 
     def _world(self, world: WorldKind) -> World:
         avatar = world.avatar
-        functions = {
-            declared.name: function
-            for attribute, function in inspect.getmembers(avatar.cls, inspect.isfunction)
-            if isinstance(declared := declaration_of(avatar.cls, attribute), RoomMethod)
-        }
         methods = [
-            self._object_method(method)
-            or replace(self._method(name, functions[name], 2), is_input=method.fast and not method.guard)
-            for name, method in sorted(world.methods.items())
+            replace(self._client_method(method), is_input=method.fast and not method.guard)
+            for _, method in sorted(world.methods.items())
         ]
         return World(
             name=world.name,
@@ -220,8 +213,8 @@ class _Reader:
                 self._empty_result() if method.fast else signature.result,
                 is_input=method.fast,
             )
-            for method, function in declared.methods
-            for signature in [self._method(method.name, function, 3)]
+            for method, _ in declared.methods
+            for signature in [self._client_method(room.methods[method.name], 3)]
         ]
         return RoomKind(
             name=declared.name,
@@ -262,10 +255,15 @@ class _Reader:
             name, arguments, len(arguments) < len(declared), self._reply(name, hints.get("return", Any))
         )
 
-    def _object_method(self, method: Any) -> Method | None:
-        """Describe the `@method` of an ordinary kind, which clients call with a target and no `caller`."""
-        if method.unbound is None:
-            return None
+    def _client_method(self, method: Any, leading: int = 2) -> Method:
+        """Describe a method as clients call it: with the argument for its object, and without `caller`."""
+        if method.unbound is None or (method.room and not method.callee):
+            described = self._method(method.name, method.unbound or method.function, leading)
+            supplied = [
+                each.name for each in method.signature.borrows if not method.signature.takes(each.name)
+            ]
+            sent = tuple(each for each in described.arguments if each.name not in supplied)
+            return replace(described, arguments=sent)
         arguments = tuple(
             Member(each.name, self._shapes.of(each.annotation), not each.required)
             for each in method.signature.parameters

@@ -6,7 +6,7 @@ from typing import Any
 
 from connserver import Context, Member, RoomObject
 from connserver.plugin.room_declarations import FALLBACK, HOOKS, declaration_of, has_hook
-from connserver.plugin.rooms import RoomMethod
+from connserver.plugin.rooms import ClassMethodDeclaration
 
 
 def run_before(cls: type[RoomObject], name: str, before: Callable[..., bool | None]) -> None:
@@ -38,7 +38,9 @@ def run_before(cls: type[RoomObject], name: str, before: Callable[..., bool | No
 def client_methods(cls: type[RoomObject]) -> list[str]:
     """Return the attributes that are declared with `@method`, and not disabled."""
     return [
-        name for name in dir(cls) if isinstance(declaration_of(cls, name), RoomMethod) and getattr(cls, name)
+        name
+        for name in dir(cls)
+        if isinstance(declaration_of(cls, name), ClassMethodDeclaration) and getattr(cls, name)
     ]
 
 

@@ -466,7 +466,8 @@ class Borrowers:
 
     def _give_up(self, borrow: Borrow, reason: str) -> None:
         # `overloaded` lets a client repeat its request, which is wrong once a calling handler has committed.
-        error = "overloaded" if is_client_call(borrow.call.method) else "conflict"
+        is_whole_request = is_client_call(borrow.call.method) or borrow.call.is_forwarded
+        error = "overloaded" if is_whole_request else "conflict"
         busy = ClientError(error, f"{reason}; try again later", code="busy", retry_after_ms=1000)
         self._end(borrow, Outcome(error=busy))
 

@@ -187,6 +187,7 @@ class Call(Struct, frozen=True, kw_only=True):
     failures: int = 0
     sender: int = 0
     position: int = 0
+    is_forwarded: bool = False
     is_visit: bool = False
 
 

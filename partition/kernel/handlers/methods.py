@@ -48,9 +48,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     step_hz: float = 0.0
     after_commit: bool = False
     unbound: Callable[..., Any] | None = None
-    """For a room or an object method: the class's own function, which takes `self` before `ctx`."""
+    """For a method of a class: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""
-    """For an entity: the name of the method that `function` calls."""
+    """Except in rooms: the name of the method that `function` calls."""
+    level: int = 0
+    """The feature level from which all workers know it, so that stored work can name it."""
     callee: Method | None = None
     """For a forwarder: the method that it calls; see `partition.loading.object_methods`."""
 

@@ -181,9 +181,9 @@ def _apply(group: Group, outcome: Outcome, now: float) -> Value:
 def _list_internal_methods(
     request: objects.ListInternalMethods, group: Group, now: float
 ) -> objects.MethodNames:
-    return objects.MethodNames(
-        sorted(name for name in group.plugins.internals if name.endswith(request.ending))
-    )
+    # Commands find parts by these names, so a class's method that is called alike must not count.
+    names = (name for name, method in group.plugins.internals.items() if method.unbound is None)
+    return objects.MethodNames(sorted(name for name in names if name.endswith(request.ending)))
 
 
 # --- kinds ---
