@@ -216,7 +216,7 @@ class Group:
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
-            self.replayer,
+            self.replayer, rooms.watches,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
@@ -320,6 +320,7 @@ class Group:
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.states.load()
+        self.room_services.watches.load()
         self.rejections.plugins_changed(plugins)
         self.transients.convert()
         self.jobs.plugins_changed(former)

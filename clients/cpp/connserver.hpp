@@ -1992,6 +1992,12 @@ class Client final : public Shared {
     });
   }
 
+  /// Watches an object, given as `KIND:NAME` or by its ID. `done` gets a read-only room with its shared
+  /// fields. If the game does not allow that, the room's `error` says so.
+  void watch(const std::string& target, std::function<void(const RoomPtr&)> done) {
+    join("cs.watch:" + target, {}, std::move(done));
+  }
+
   /// Returns a room that the client is in, or that a plugin is about to add the user to.
   RoomPtr room(const std::string& name) {
     RoomPtr& entry = rooms_[name];
@@ -2023,7 +2029,7 @@ class Client final : public Shared {
     const Ms ticks = detail::ms(detail::seconds()), passed = ticks - ticks_;
     ticks_ = ticks;
     now_ += std::min(passed, LONGEST_FRAME_MS);
-    if (passed > LONGEST_FRAME_MS) watch_soon();  // the connection may be dead
+    if (passed > LONGEST_FRAME_MS) check_soon();  // the connection may be dead
     if (state_ != State::closed) step();
     run_deferred();
     events_.deliver();
@@ -2072,7 +2078,7 @@ class Client final : public Shared {
       run_deferred();
     }
     if (transport != transport_) return;
-    if (std::exchange(transport->has_heard, false)) watch();
+    if (std::exchange(transport->has_heard, false)) schedule_check();
     if (!transport->failure.empty()) return lost(transport->failure, transport->close_code);
     if (state_ == State::leaving && now_ >= next_at_) return end();
     if (now_ >= check_at_) check_silence();
@@ -2100,7 +2106,7 @@ class Client final : public Shared {
 
   void begin_connection() {
     set_state(State::connecting);
-    watch();
+    schedule_check();
     parts_.clear();
     number_ = 0;
     compact_reader_ = {};
@@ -2129,7 +2135,7 @@ class Client final : public Shared {
   /// Resumes the session, or logs in.
   void enter() {
     set_state(State::entering);
-    watch();
+    schedule_check();
     hello_at_ = clock();
     send({{"msg", "hello"}, {"protocol", 1}, {"client", "connserver-cpp/1 any-keys"}, {"waiting_ms", 1000},
           {"numbers", true}, {"unread_bytes", UNREAD_BYTES}, {"padding", true}, {"build", build},
@@ -2176,7 +2182,7 @@ class Client final : public Shared {
 
   /// Schedules the next silence check, after `checks` silent ones. An idle client delays the first by the
   /// time it has been idle, up to the keepalive interval.
-  void watch(int checks = 0) {
+  void schedule_check(int checks = 0) {
     const bool is_live =
         std::any_of(rooms_.begin(), rooms_.end(), [](const auto& entry) { return entry.second->is_live_; });
     // If every gateway timed out, the network may be slow.
@@ -2191,7 +2197,7 @@ class Client final : public Shared {
       check_at_ += std::min(detail::SILENCE_MS + now_ - last_traffic_at_, keepalive_ms_);
   }
 
-  void watch_soon() { check_at_ = std::min(check_at_, now_ + silence_ms_ / CHECKS); }
+  void check_soon() { check_at_ = std::min(check_at_, now_ + silence_ms_ / CHECKS); }
 
   /// Counts a silent check, and pings or abandons the gateway. Checks are counted instead of elapsed time,
   /// because the application may have been paused.
@@ -2201,7 +2207,7 @@ class Client final : public Shared {
       return lost("no answer for " + std::to_string(silence_ms_) + " ms");
     }
     if (state_ == State::ready) send({{"msg", "ping"}});
-    watch(checks_ + 1);
+    schedule_check(checks_ + 1);
   }
 
   void end(const std::string& error = "session_closed", const std::string& reason = "the client was closed",
@@ -2378,7 +2384,7 @@ class Client final : public Shared {
     if (text.size() + 24 > message_bytes_)
       return finish(call, detail::failed("too_large", method + ": the message is too long"));
     if (state_ == State::closed) return finish(call, over_);
-    if (calls_.empty()) watch_soon();
+    if (calls_.empty()) check_soon();
     if (call->is_leave()) leave(call);
     calls_.push_back(call);
     send_due();

@@ -169,7 +169,7 @@ class Admin:
         return Groups(tuple(route.first_partition for route in routes))
 
     def group_of(self, kind: str, name: str) -> int:
-        """Return the group that owns a named object, such as a "user" or a "room"."""
+        """Return the group that owns a named object, such as a "user"."""
         return self.groups.of(named_id(kind, name))
 
     def retrying(self) -> Admin:

@@ -13,6 +13,7 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.players import CloseRoom, ListMembers, ListRooms, RoomRow
 from connserver.errors import NotFound
 from connserver.protocol.names import composed
+from connserver.protocol.watch_rooms import room_id
 
 
 class Room(RoomRow):
@@ -47,7 +48,7 @@ class ClosedRoom(AdminRecord):
 def get_room(admin: Admin, room: Name) -> Room:
     """Describe a room. Raises NotFound."""
     name = stored_room_name(admin, room)
-    group = admin.group_of("room", name)
+    group = admin.groups.of(room_id(name))
     for row in admin.rows(ListRooms(group=group, room=name)):
         if row.room == name:  # an earlier release ignores `room` and lists all rooms
             return Room(**asdict(row), group=group)
@@ -82,7 +83,7 @@ def list_members(
 ) -> Members:
     """Return a page of a room's members, or of its spectators."""
     name = stored_room_name(admin, room)
-    group = admin.group_of("room", name)
+    group = admin.groups.of(room_id(name))
     page = admin.call(ListMembers(group=group, room=name, spectators=spectators, after=after, limit=limit))
     return Members(name, page.rows, page.next)
 
@@ -90,7 +91,7 @@ def list_members(
 def all_members(admin: Admin, room: str, *, spectators: bool = False) -> Members:
     """Return all members of a room, or all its spectators."""
     name = stored_room_name(admin, room)
-    request = ListMembers(group=admin.group_of("room", name), room=name, spectators=spectators)
+    request = ListMembers(group=admin.groups.of(room_id(name)), room=name, spectators=spectators)
     return Members(name, list(admin.rows(request)))
 
 
@@ -98,7 +99,7 @@ def all_members(admin: Admin, room: str, *, spectators: bool = False) -> Members
 def close_room(admin: Admin, room: Name) -> ClosedRoom:
     """Remove all members from a room, and delete its events and state."""
     name = stored_room_name(admin, room)
-    closed = admin.call(CloseRoom(group=admin.group_of("room", name), room=name))
+    closed = admin.call(CloseRoom(group=admin.groups.of(room_id(name)), room=name))
     return ClosedRoom(room=name, members=closed.members)
 
 
@@ -110,5 +111,5 @@ def stored_room_name(admin: Admin, room: str) -> str:
     normalized = composed(room)
     if normalized == room:
         return room
-    members = admin.call(ListMembers(group=admin.group_of("room", room), room=room))
+    members = admin.call(ListMembers(group=admin.groups.of(room_id(room)), room=room))
     return room if members.rows else normalized

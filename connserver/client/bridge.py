@@ -38,7 +38,6 @@ class Bridge:
         self, gateways: tuple[str, ...], options: dict[str, Any], timeout_s: float, game_loop: bool
     ) -> None:
         self.options, self.game_loop = options, game_loop
-        self.turned_away: TurnedAway | None = None
         self.watchers: list[Callback] = []
         """Called in each `update`."""
         self._gateways, self._timeout_s = gateways, timeout_s
@@ -73,7 +72,7 @@ class Bridge:
         """Make a request and wait for its result. During maintenance, fail as a new login would."""
 
         def unless_turned_away() -> Awaitable[T]:
-            if (refusal := self.turned_away) and self.client.state is not State.OVER:
+            if (refusal := self.client.turned_away) and self.client.state is not State.OVER:
                 wait_s = max(0.0, self.client._machine.deadline - self.client._now())
                 raise Refused(refusal.code, refusal.reason, retry_after_ms=round(wait_s * 1000))
             return request()
@@ -165,7 +164,7 @@ class Bridge:
         except TimeoutError:
             if not future.cancel():
                 return future.result()
-            refusal = self.turned_away
+            refusal = self.client.turned_away
             cause = f"; the game has turned the client away: {refusal.reason}" if refusal else ""
             raise TimeoutError(f"{problem} within {self._timeout_s:g} s{cause}") from None
 
@@ -178,7 +177,6 @@ class Bridge:
             self._result(self._submit(self.connect), "login: no answer")
 
     def _new_client(self) -> Client:
-        self.turned_away = None
         callbacks: dict[str, Any] = {"on_state": self._on_state, "on_turned_away": self._on_turned_away}
         if self.game_loop and callable(token := self.options.get("token")):
             callbacks["token"] = partial(_fetch_token, token)
@@ -207,12 +205,9 @@ class Bridge:
             await asyncio.wait(requests, timeout=self._timeout_s)
 
     def _on_state(self, state: State) -> None:
-        if state is State.READY:
-            self.turned_away = None
         self._notify("on_state", state)
 
     def _on_turned_away(self, refusal: TurnedAway) -> None:
-        self.turned_away = refusal
         self._notify("on_turned_away", refusal)
 
     def _notify(self, option: str, value: object) -> None:

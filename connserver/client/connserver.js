@@ -2131,6 +2131,9 @@ export class Client extends Shares {
     }
   }
 
+  /** Watches an object, given as `KIND:NAME` or by its ID. Resolves to a read-only room with its shared fields. */
+  watch(target) { return this.join(`cs.watch:${target}`); }
+
   /** Joins a world. Resolves when the avatar and its surroundings have arrived. */
   world(name, { chunks = true } = {}) {
     name = name.normalize();

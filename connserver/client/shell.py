@@ -54,6 +54,7 @@ from connserver.limits import (
 from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import MAX_NESTING_DEPTH, Message, Value, check_message
 from connserver.protocol.names import composed
+from connserver.protocol.watch_rooms import WATCH_PREFIX
 
 _log = logging.getLogger("connserver.client")
 
@@ -96,6 +97,7 @@ class Client(Shares[S]):
     * `build`: the version of your client as a whole number, which plugins read as `ctx.build`.
     * `on_turned_away`: called with a `TurnedAway` each time that the game's gate turns the client away.
 
+    The attribute `turned_away` has the gate's latest refusal until the client is let in, and otherwise None.
     On a client, `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
 
@@ -151,6 +153,7 @@ class Client(Shares[S]):
         self._worlds = Worlds(self._session, link, self._add_task)
         self._on_state = on_state
         self._on_turned_away = on_turned_away
+        self.turned_away: TurnedAway | None = None
         self._answers: dict[int, asyncio.Future[Answered]] = {}
         self._joins_called = self._joins_started = 0
         self._joining: Counter[str] = Counter()
@@ -396,6 +399,14 @@ class Client(Shares[S]):
                 del self._joining[name]
                 self._perform(self._machine.joins_ended(name, self._now()))
 
+    def watch(self, target: str) -> Coroutine[Any, Any, Room[Any]]:
+        """Watch an object, given as `KIND:NAME` or by its ID. Await the result to get a read-only `Room`.
+
+        Its `shared` has the object's shared fields, its `key` is the object's ID, and `leave` ends the watch.
+        Raises `Refused` with the code `not_allowed` if the object is missing, or its `on_watch` refuses.
+        """
+        return self.join(WATCH_PREFIX + target)
+
     async def world(self, name: str, *, chunks: bool = True) -> World[Any]:
         """Join a world, and return it when the avatar and its surroundings have arrived.
 
@@ -479,6 +490,7 @@ class Client(Shares[S]):
                 case StateChanged():
                     self._state_changed(effect.state, effect.error)
                 case TurnedAway():
+                    self.turned_away = effect
                     if self._on_turned_away is not None:
                         asyncio.get_running_loop().call_soon(self._on_turned_away, effect)
                 case _:
@@ -566,6 +578,8 @@ class Client(Shares[S]):
             transport.close()
 
     def _state_changed(self, state: State, error: Exception | None) -> None:
+        if state is State.READY:
+            self.turned_away = None
         if state is State.READY and self._login_file is not None:
             try:
                 self._login_file.belongs_to(self.user)

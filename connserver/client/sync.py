@@ -16,6 +16,7 @@ from connserver.client.room import Room
 from connserver.client.sync_room import SyncRoom, SyncShares, replaceable_property
 from connserver.client.worlds.sync import SyncWorld
 from connserver.protocol.model import Message, Value
+from connserver.protocol.watch_rooms import WATCH_PREFIX
 
 
 class SyncClient(SyncShares):
@@ -85,6 +86,14 @@ class SyncClient(SyncShares):
         """Like `join`, without waiting."""
         return self._bridge.start(f"room {room}", partial(self._join, room, history, deepcopy(fields)))
 
+    def watch(self, target: str) -> SyncRoom:
+        """Watch an object, like `Client.watch`. It raises as `call` does."""
+        return self.join(WATCH_PREFIX + target)
+
+    def start_watch(self, target: str) -> Pending[SyncRoom]:
+        """Like `watch`, without waiting."""
+        return self.start_join(WATCH_PREFIX + target)
+
     def room(self, name: str) -> SyncRoom:
         """Return a room to which a plugin adds the user, like `Client.room`."""
         self._bridge.ensure_session()
@@ -152,7 +161,7 @@ class SyncClient(SyncShares):
     @replaceable_property
     def turned_away(self) -> TurnedAway | None:
         """The latest refusal by the game's gate, until the client is let in or starts over; else None."""
-        return self._bridge.read("turned_away", lambda: self._bridge.turned_away)
+        return self._bridge.read("turned_away", lambda: self._bridge.client.turned_away)
 
     def close(self) -> None:
         """Log out and close the connection. The next call reconnects."""

@@ -14,11 +14,12 @@ class Rule(Enum):
     NO_HIDDEN_VALUES = "an update stops if stored values would become invisible"
     SAME_FOR_DORMANT = "an update stops if an edited migration or default would apply only to some objects"
     NONE_STAYS_NONE = "a kind's conversion with `str`, `int` or `float` leaves None as it is"
+    WATCHED_USERS = "`on_watch` in the kind of users lets other players watch their shared fields"
 
 
 RULES: Final[dict[int, tuple[Rule, ...]]] = {
     NO_EDITION: (),
-    2027: (Rule.NO_HIDDEN_VALUES, Rule.SAME_FOR_DORMANT, Rule.NONE_STAYS_NONE),
+    2027: (Rule.NO_HIDDEN_VALUES, Rule.SAME_FOR_DORMANT, Rule.NONE_STAYS_NONE, Rule.WATCHED_USERS),
 }
 """The rules of each edition. Those of a released edition never change."""
 

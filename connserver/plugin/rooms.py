@@ -106,7 +106,8 @@ def shared(
     A shared field of a room object is sent to every member; a shared field of a user object is sent to that
     user's own clients. Clients receive the full value once, and then each change after it is committed.
     A shared field of a `GameState` is sent to all clients, one of a `WorldState` to the players in its world,
-    and one of an `Instance` to those in that instance.
+    and one of an `Instance` to those in that instance. Any other kind needs a method `on_watch(self, ctx)`,
+    which decides whose clients may watch an object and receive its shared fields. The options are for rooms.
 
     * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
       `dict[str, Pawn]`. Changes are sent at the room's `send_hz` and, as with `transient` fields, are not

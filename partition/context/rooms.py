@@ -17,6 +17,7 @@ from connserver.plugin.rooms import Member
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, Value, is_key, pack, shown
 from connserver.protocol.names import composed
+from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room
 from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
@@ -52,6 +53,8 @@ def checked_room_name(name: str) -> str:
     stored = composed(str(name))
     if not 0 < max(len(name), len(stored)) <= ROOM_NAME_CHARS:
         raise InvalidName(f"{rule}, not {shown(stored)}")
+    if is_watch_room(stored):
+        raise InvalidName(f"names that begin with {WATCH_PREFIX} are reserved; choose another for the room")
     return str(outgoing(stored))
 
 

@@ -207,6 +207,10 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     worlds: dict[str, WorldKind] = field(default_factory=dict)
     states: dict[type[Object], StateKind] = field(default_factory=dict)
     """Those of the game. Each world has its own, because several worlds can share a class."""
+    watch_hooks: dict[str, Method] = field(default_factory=dict)
+    """The `on_watch` of each ordinary kind that clients can watch."""
+    watch_aliases: dict[str, str] = field(default_factory=dict)
+    """For each name of such a kind, the name from which the IDs of its objects derive."""
     entities: dict[type[Object], EntityKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
     login: Method | None = None

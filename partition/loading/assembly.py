@@ -27,7 +27,7 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.plugin.state import GameState
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Instance
+from connserver.world import Entity
 from partition.context.checks import IN_GUARD, IN_LOGIN, IN_PROFILE, as_check, with_remedy
 from partition.context.exports import EXPORT_METHODS
 from partition.declared.legacy import Conversions
@@ -59,6 +59,7 @@ from partition.loading.signatures import (
 )
 from partition.loading.state_assembly import add_game_states
 from partition.loading.user_kind import choose_user_kind
+from partition.loading.watch_assembly import add_watch_hooks
 from partition.loading.world_assembly import add_worlds
 from partition.objects.schema.kinds import Kind, Kinds
 
@@ -144,11 +145,11 @@ def _build(
             if base_of(declared.cls) is Object:
                 ClassMethods(declared.cls, plugin, table).add_internals()
     _check_namesakes(table)
-    _check_visible(table, kinds)
     table.deletions[:] = [with_last_fields(method, table) for method in table.deletions]
     _check_borrowing(table)
     warn_of_missing_guards(table)
     apply_renames(listed, table)
+    add_watch_hooks(table, kinds)
     accept_names(table)
     table.name_calls()
     for plugin in listed:
@@ -344,22 +345,6 @@ class _Callbacks:
             signature=signature,
             **options,
         )
-
-
-def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
-    for kind, source in kinds.values():
-        if (
-            any(field.shared and not field.shared.is_inherited for field in kind.shared)
-            and kind.name != table.kinds.user
-            and not issubclass(kind.cls, RoomObject | GameState | Instance)
-        ):
-            remedy = f'To make it the user\'s kind, write @plugin.kind("{kind.name}", user=True)'
-            if issubclass(kind.cls, Entity):
-                remedy = "Declare an entity's field with nearby(…), or with own(…) for its player alone"
-            source.refuse(
-                f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
-                f"rooms (@plugin.room), states and users are sent. {remedy}"
-            )
 
 
 def _kind_label(kind: type[Object] | str) -> str:

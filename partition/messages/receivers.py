@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from connserver.protocol.ids import Groups, named_id, object_id
 from connserver.protocol.records import pack_record, replace
+from connserver.protocol.watch_rooms import room_id
 from partition.messages import operations as op
 from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
@@ -19,7 +20,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom() | op.RoomHook()
             | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
         ):  # fmt: skip
-            return named_id("room", operation.room)
+            return room_id(operation.room)
         case op.Joined() | op.Removed() | op.SetUserView() | op.Hear() | op.TransactionEnded():
             return operation.session
         case op.Find() | op.Report():

@@ -8,7 +8,7 @@ Invariant: a live object has the values of its image, and is dropped when anothe
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
@@ -62,6 +62,8 @@ class Store(LiveObjects):
         """The deleted users whose deletion handlers have not run yet, each with its last stored image."""
         self.shared_changes: list[SharedChange] = []
         """Changes of objects whose kind has shared fields, since the group last sent them."""
+        self.watched: Container[int] = ()
+        """The objects that clients watch. All their changes are in `shared_changes`."""
         self.previous_images: dict[int, Image | None] | None = None
         """The previous images of changed plugin objects and timers; None if no history is kept."""
         self._on_put: Callable[[Iterable[Image]], None] | None = None

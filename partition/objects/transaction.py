@@ -361,7 +361,9 @@ class Transaction(Struct, eq=False):
                 live.__dict__ = draft.before  # 5.0 equals 5, but is not an integer
                 continue
             kind = self._kinds.by_class.get(type(live)) or self._kind_of(live)  # saves a call
-            if draft.check(kind, known) and (change := draft.store(kind, self._image(oid), known)):
+            if draft.check(kind, known) and (
+                change := draft.store(kind, self._image(oid), known, self._store.watched)
+            ):
                 changes.append(change)
                 changed = True
             elif draft.transients:
@@ -506,13 +508,13 @@ class Transaction(Struct, eq=False):
             if former.kind in (USER, self._kinds.user) and self._deleted[oid].live.named:
                 store.deleted_users.append((self._deleted[oid].live, former))
             deleted_kind = self._kinds.by_class.get(type(self._deleted[oid].live))
-            if deleted_kind is not None and deleted_kind.shared:
+            if deleted_kind is not None and deleted_kind.shared and deleted_kind.is_always_synced:
                 store.shared_changes.append(SharedChange(tombstone, former))
             store.update(tombstone)
             images.append(tombstone)
         for change in changes:
             image, kind = change.image, change.kind
-            if kind.shared:
+            if kind.shared and (kind.is_always_synced or image.oid in store.watched):
                 store.shared_changes.append(SharedChange(image, store.image(image.oid), change.parts))
             store.update(image, change.live)
             images.append(image)

@@ -20,6 +20,7 @@ from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.plain_values import to_plain
 from connserver.protocol.shared_changes import apply
+from connserver.protocol.watch_rooms import WATCH_PREFIX
 from partition.testing.gateway_checks import check_request
 from partition.testing.world_view import WorldView
 
@@ -146,6 +147,13 @@ class Client:
         if reply["status"] != 0:
             raise error_of(reply)
         return str(reply.get("room", room))
+
+    def watch(self, target: str | Object | Client, /) -> str:
+        """Watch an object, given as `KIND:NAME` or by its ID, and return the name to pass to `Client.shared`.
+
+        Raises `ClientError` unless the object's `on_watch` allows it.
+        """
+        return self.join(WATCH_PREFIX + _as_sent(target))
 
     def world(self, name: str, /) -> WorldView:
         """Join a world, and advance the clock to its first frame. Raises `ClientError` if it refuses."""

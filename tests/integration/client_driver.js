@@ -40,8 +40,8 @@ const steps = {
   },
   call: (me, { method, fields }) => me.call(method, fields),
   sign_in: (me, { method, fields }) => me.signIn(method, fields),
-  async join(me, { room, history, fields, rest }) {
-    const found = await me.join(room, { history, ...fields });
+  async join(me, { room, object, history, fields, rest }) {
+    const found = await (object ? me.watch(object) : me.join(room, { history, ...fields }));
     return { room: found.name, key: found.key, shared: found.shared, rest: rest ? await all(found.events()) : [] };
   },
   act: (me, { room, method, fields }) => me.room(room).call(method, fields),

@@ -100,7 +100,10 @@ class InPython:
 
     async def _join(self, step: Step) -> Any:
         me, fields = self._clients[step["as"]], step.get("fields", {})
-        room = await me.join(step["room"], history=step.get("history", 0), **fields)
+        if "object" in step:
+            room = await me.watch(step["object"])
+        else:
+            room = await me.join(step["room"], history=step.get("history", 0), **fields)
         rest = [event async for event in room.events()] if "rest" in step else []
         return {"room": room.name, "key": room.key, "shared": room.shared, "rest": plain(rest)}
 

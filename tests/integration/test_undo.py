@@ -15,6 +15,7 @@ from connserver.plugin import Context, Object, Plugin, Reply, Result
 from partition.testing import Client, TestWorld
 from tests.support.job_game import Service, job_game
 from tests.support.undo import moment, operated
+from tests.support.villages import OAK, village_game
 
 pytestmark = pytest.mark.integration
 
@@ -311,3 +312,19 @@ def test_a_unique_value_returns_to_its_object_unless_another_has_taken_it(postgr
             undos.execute(undos.plan("ann", since))
         assert sorted(flag["color"] for flag in world.all("flag").values()) == ["blue", "red"]
         assert other in world.all("flag")
+
+
+def test_an_undo_reaches_watchers_and_takes_back_their_access(postgres: str) -> None:
+    with operated(postgres, [village_game()]) as (world, undos):
+        ann = world.login("ann")
+        mal = world.login("mal")
+        ann.call("village.visit", village=OAK)
+        room = ann.watch(OAK)
+        since = moment(world)
+        mal.call("village.visit", village=OAK)
+        mal.watch(OAK)
+        mal.call("army.raid", villages=[OAK])
+        assert ann.shared(room)["news"] == ["raid"]
+        undos.execute(undos.plan("mal", since))
+        assert ann.shared(room)["news"] == []
+        assert {"msg": "room.left", "room": room, "reason": "removed"} in mal.events()

@@ -158,6 +158,10 @@ namespace ConnServer
             }
         }
 
+        /// <summary>Watches an object, and returns a read-only room with its shared fields.</summary>
+        /// <param name="target"><c>KIND:NAME</c>, or the object's ID.</param>
+        public Task<Room> Watch(string target) => Join("cs.watch:" + target);
+
         /// <summary>Joins a world, and completes once the avatar and its surroundings have arrived.</summary>
         /// <param name="loadsChunks">
         /// False for a bot that needs neither the map's tiles nor exact prediction at walls.

@@ -86,7 +86,8 @@ class World:
 class Game:
     """A game's client-facing API. `shared` names the record that users see of their own object.
 
-    `states` names the record of each `GameState` that has shared fields.
+    `states` names the record of each `GameState` that has shared fields, and `watched` that of each kind that
+    clients can watch.
     `numbered_results` leads from a record such as `ShopBuyResult` to its former name, such as `Result2`.
     """
 
@@ -98,6 +99,7 @@ class Game:
     states: dict[str, str] = field(default_factory=dict)
     enums: dict[str, Enumeration] = field(default_factory=dict)
     numbered_results: dict[str, str] = field(default_factory=dict)
+    watched: dict[str, str] = field(default_factory=dict)
 
 
 def read_game(folders: Iterable[Path]) -> Game:
@@ -150,7 +152,11 @@ class _Reader:
             for state in table.states.values()
             if state.kind.shared
         }
-        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states)
+        watched = {}
+        for stored in sorted(table.watch_hooks):
+            name = table.renamed_kinds.current(stored)
+            watched[name] = self._shared(class_name(name), table.kinds.by_name[stored])
+        return Game(shared, tuple(methods), rooms, shapes.records, worlds, states, watched=watched)
 
     def _world(self, world: WorldKind) -> World:
         avatar = world.avatar

@@ -59,6 +59,9 @@ def write_typescript(game: Game, module: str, *, with_values: bool = False) -> s
     if game.states:
         states = (f"    {_key(name)}: {record};" for name, record in game.states.items())
         lines += ["  states: {", *states, "  };"]
+    if game.watched:
+        watched = (f"    {_key(name)}: {record};" for name, record in game.watched.items())
+        lines += ["  watched: {", *watched, "  };"]
     if game.worlds:
         lines += ["  worlds: {", *(line for world in game.worlds for line in _world(world)), "  };"]
     return "\n".join([*lines, "}"]) + "\n"

@@ -10,6 +10,7 @@ the same way. A plain room is the built-in kind without an object (`PLAIN` in
   plugins.
 * `hooks` runs `on_leave` and the like, and `overdue_work` delays the end of a room for failed timers.
 * `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
+* `watches` decides who may watch an ordinary object, as a spectator of a room that shows it.
 * `downtime` measures an outage, and `outages` adds it to the `deadlines` of each room.
 
 `partition.features.sync` sends a room's state to its viewers. `partition.features.sessions.memberships` is

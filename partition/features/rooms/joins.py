@@ -11,14 +11,17 @@ from msgspec.structs import replace
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
+from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, Value
 from connserver.protocol.private_rooms import is_locked_room
+from connserver.protocol.watch_rooms import is_watch_room
 from partition.declared.plugin_table import PLAIN, RoomKind, room_object_id
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.members import CLOSED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.search import continue_search
+from partition.features.rooms.watches import Watches
 from partition.features.sessions.rejections import Rejections
 from partition.features.sync.following import followed_view
 from partition.features.sync.shared_state import SharedState
@@ -46,8 +49,10 @@ class Joins:
         router: CallRouter,
         shared: SharedState,
         rejections: Rejections,
+        watches: Watches,
     ) -> None:
         self._rejections = rejections
+        self._watches = watches
         self._rooms = rooms
         self._members = members
         self._outcomes = outcomes
@@ -63,6 +68,9 @@ class Joins:
             self._rooms.write(room)
 
     def _on_join(self, join: Join) -> None:
+        if is_watch_room(join.room):
+            self._watch_object(join)
+            return
         room, kind = self._rooms.get(join.room), self._outcomes.plugins.room_kind(join.room)
         if refusal := _privacy_refusal(room, join):
             self._refuse(room, join, refusal)
@@ -99,6 +107,24 @@ class Joins:
             self._refuse(room, join, outcome.error)
         search = join.search or (room.search if room is not None else 0)
         self._members.seats.report(join.room, search, answered=bool(join.search))
+
+    def _watch_object(self, join: Join) -> None:
+        """Make a session a spectator of a watch room."""
+        room = self._rooms.get(join.room)
+        if room is not None and not room.watched:
+            self._members.close_now(room)  # an earlier release has opened it as a plain room
+        # The object is asked last, so that no other error depends on whether it exists.
+        error = (
+            self._router.quarantined
+            or self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
+            or self._memory_refusal(PLAIN, join)
+            or self._watches.refusal(join)
+        )
+        room = self._rooms.get(join.room)
+        if error is None:
+            self._enter(room or self._rooms.open(join.room), PLAIN, join, Outcome(), watches=True)
+        else:
+            self._refuse(room, join, error)
 
     def _continue_search(self, room: Room | None, join: Join, error: ClientError) -> None:
         """Try the next room after this one has refused the user."""
@@ -227,6 +253,8 @@ class Joins:
         answer: Message = {"seq": room.history.last}
         if room.kind:
             answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
+        elif room.watched:
+            answer = {"room": room.name, **answer, "key": format_oid(room.watched)}
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
         body = join.question.pack_reply(answer) if join.question is not None else b""

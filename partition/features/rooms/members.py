@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from connserver.cluster.messages import OutputKind
 from connserver.errors import Refused
 from connserver.plugin.rooms import Member
-from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message
 from connserver.protocol.references import Ref
+from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import PLAIN, RoomKind, room_object_id
 from partition.features.administration.objects import delete_object
 from partition.features.dispatcher import GroupOutcomes
@@ -125,6 +125,8 @@ class Members:
 
     def is_plain(self, name: str, room: Room | None) -> bool:
         """Whether this is, or would be, a plain room."""
+        if is_watch_room(name):
+            return False
         return self._outcomes.plugins.room_kind(name) is PLAIN and (room is None or not room.kind)
 
     def free_seat(self, room: Room, kind: RoomKind) -> None:
@@ -239,6 +241,19 @@ class Members:
         self.leave(room, viewer, reason)
         self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
 
+    def remove_watchers(self, watchers: list[tuple[Room, Viewer]]) -> None:
+        """Remove sessions from watch rooms. Unlike `leave`, this keeps the buffered changes from them."""
+        for room, viewer in watchers:
+            self._rooms.remove(room, viewer)
+            self._delete_if_unwatched(room)
+        for room, viewer in watchers:
+            self.notify_left(room.name, viewer.binding, REMOVED)
+            self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
+
+    def _delete_if_unwatched(self, room: Room) -> None:
+        if room.watched and not (room.viewers or room.closing):
+            self._rooms.delete(room)
+
     def _on_lose(self, lose: Lose) -> None:
         room = self._inputs.flush(lose.room)
         viewer = room.viewers.get(lose.session) if room is not None else None
@@ -267,6 +282,7 @@ class Members:
         if reason:
             self.notify_left(room.name, viewer.binding, reason)
         if viewer.watches:
+            self._delete_if_unwatched(room)
             return
         if user not in room.users:
             self._on_member_left(room, room.member_of([viewer]), user, reason)
@@ -345,7 +361,7 @@ class Members:
 
     def close(self, name: str) -> None:
         """Remove all members from a room in any group, and delete it."""
-        self._router.send(named_id("room", name), Close(name))
+        self._router.send(room_id(name), Close(name))
 
     def _on_close(self, close: Close) -> None:
         room = self._rooms.get(close.room)

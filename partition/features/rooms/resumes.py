@@ -9,6 +9,7 @@ from connserver.protocol.model import Message
 from partition.features.rooms.members import REMOVED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.rooms.watches import Watches
 from partition.features.sync.shared_state import SharedState
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.turn import TurnBuilder
@@ -31,12 +32,14 @@ class Resumes:
         shared: SharedState,
         router: CallRouter,
         turn: TurnBuilder,
+        watches: Watches,
     ) -> None:
         self._rooms = rooms
         self._members = members
         self._shared = shared
         self._router = router
         self._turn = turn
+        self._watches = watches
         router.handle(Resume, self._on_resume)
 
     def _on_resume(self, resume: Resume) -> None:
@@ -67,6 +70,9 @@ class Resumes:
                 profile=viewer.profile if resume.profile is None else resume.profile,
             ),
         )
+        if room.watched:
+            self._watches.resume(room, viewer)
+            return
         self._shared.send_initial_state(room, viewer, resumed=True)
         if resume.seq is not None:
             self._replay(room, viewer, resume.seq)

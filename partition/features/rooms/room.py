@@ -85,7 +85,7 @@ class Viewer(Struct):
 class Room(Struct):
     """A room.
 
-    * `loaded`: the room existed before this worker became primary.
+    * `loaded`: the room existed before this worker became primary, and may have had volatile values.
     * `kind`: the plugin's kind of room, or "" for a plain room.
     * `object`: the id of its object.
     * `search`: the id of the search that lists it, or 0.
@@ -104,6 +104,10 @@ class Room(Struct):
     start_at: float = 0.0
     started: bool = False
     closing: bool = False
+    watched: int = 0
+    """For a watch room, the ID of the object that it shows."""
+    is_stale: bool = False
+    """Whether a watch room withholds changes; see `watches`."""
     transactions: int = 0
     """Its borrowing calls to itself that have not ended. It is not deleted before them."""
     has_overdue_work: bool = False

@@ -21,8 +21,9 @@ from msgspec.structs import replace
 
 from connserver.cluster.admin_api.players import RoomRow
 from connserver.limits import ROOM_HISTORY
-from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
+from connserver.protocol.watch_rooms import room_id, watched_id
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.stored_form import (
     COMMON_FIELDS,
@@ -73,6 +74,8 @@ class RoomRegistry:
         """
         self._by_object: dict[int, str] = {}
         """The names of the rooms with an object, by its id."""
+        self.watching: dict[int, dict[str, Room]] = {}
+        """The watch rooms by their objects and names. An object has one for each way to name it."""
         self._occupied: defaultdict[str, set[int]] = defaultdict(set)
         """Kind → the objects of its rooms with members."""
         self._changed_views: dict[tuple[int, int], Room] = {}
@@ -97,13 +100,14 @@ class RoomRegistry:
         """Describe a room for an operator."""
         room = self.get(name)
         assert room is not None
+        oid = room.object or room.watched
         return RoomRow(
             room=name,
             members=len(room.users),
             spectators=len({viewer.user for viewer in room.spectators.values()}),
             seq=room.history.last,
             kept=len(room.history),
-            object=format_oid(room.object) if room.kind else "",
+            object=format_oid(oid) if oid else "",
         )
 
     def load(self) -> None:
@@ -120,6 +124,8 @@ class RoomRegistry:
             if room.kind:
                 self._by_object[room.object] = room.name
                 self._occupied[room.kind].add(room.object)
+            elif room.watched:
+                self.watching.setdefault(room.watched, {})[room.name] = room
         partitions = self._objects.partitions(StoredRoom)
         self._unread = set(partitions)
         self._scans.start("rooms", map(self._read_partition, partitions))
@@ -144,7 +150,8 @@ class RoomRegistry:
 
     def _restore(self, oid: int, record: StoredRoom) -> Room:
         fields = {name: getattr(record, name) for name in COMMON_FIELDS}
-        return Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
+        history = self._history(oid, record.block, is_new=False)
+        return Room(oid, history=history, loaded=not record.watched, **fields)
 
     def _wake(self, name: str) -> Room:
         room = self._dormant[name]
@@ -173,7 +180,7 @@ class RoomRegistry:
         """The room with this name."""
         room = self._rooms.get(name)
         if room is None and self._unread:
-            self._read_partition(partition_of(named_id("room", name)))
+            self._read_partition(partition_of(room_id(name)))
             room = self._rooms.get(name)
         return self._wake(name) if room is None and name in self._dormant else room
 
@@ -243,10 +250,11 @@ class RoomRegistry:
 
     def open(self, name: str, *, kind: str = "", object_: int = 0, search: int = 0, secret: str = "") -> Room:
         """Create a room, which has no members yet."""
-        oid = named_id("room", name)
+        oid = room_id(name)
         first = self._objects.allocate(partition_of(oid), ROOM_HISTORY, ROOM_HISTORY)
         history = self._history(oid, first, is_new=True)
         room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
+        room.watched = watched_id(name)
         self._rooms[name] = room
         if kind:
             self._by_object[object_], room.outage = name, self.outage
@@ -325,6 +333,8 @@ class RoomRegistry:
         self._write_viewer(room, viewer)
         if room.kind:
             self._occupied[room.kind].add(room.object)
+        elif room.watched:
+            self.watching.setdefault(room.watched, {})[room.name] = room
         if viewer.view is not None and room.has_placed_values:
             self.volatile(room).set_view(viewer.session, viewer.view, fresh=True)
         if room.empty_since:
@@ -342,6 +352,13 @@ class RoomRegistry:
             self.modify_volatile(room).leave(viewer.session)
         if not room.viewers:
             self._mark_empty(room)
+            self._end_watch(room)
+
+    def _end_watch(self, room: Room) -> None:
+        if room.watched:
+            del self.watching[room.watched][room.name]
+            if not self.watching[room.watched]:
+                del self.watching[room.watched]
 
     def disconnect(self, room: Room, session: int, *, lost: bool = False) -> None:
         """Stop sending to a session until it resumes."""
@@ -407,5 +424,9 @@ class RoomRegistry:
         assert empty - waiting <= listed <= empty
         occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
         assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied
+        watches = {
+            (room.watched, name) for name, room in self._rooms.items() if room.watched and room.viewers
+        }
+        assert {(oid, name) for oid, names in self.watching.items() for name in names} == watches
         for (_, session), room in self._changed_views.items():
             assert session in room.viewers

@@ -9,6 +9,7 @@ from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE, ROOM_WHO_BYTES, ROOM_WHO_PAGE
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, Value, pack
+from connserver.protocol.watch_rooms import is_watch_room
 from partition.declared.plugin_table import PLAIN
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.inputs.runs import InputRuns
@@ -53,7 +54,9 @@ class RoomRequests:
     def _on_send(self, send: Send) -> None:
         """Number an event, store it and send it to every viewer."""
         room, error, reply = self._rooms.get(send.room), None, Message()
-        if room is None and self._outcomes.plugins.room_kind(send.room) is not PLAIN:
+        if room is None and (
+            self._outcomes.plugins.room_kind(send.room) is not PLAIN or is_watch_room(send.room)
+        ):
             error = ClientError("not_found", f"there is no room {send.room}")
         elif send.question is not None:
             error = _not_a_member(room, send.room, send.question.session)

@@ -12,6 +12,7 @@ from partition.features.rooms.members import Members
 from partition.features.rooms.resumes import Resumes
 from partition.features.rooms.room_requests import RoomRequests
 from partition.features.rooms.search import RoomSearch
+from partition.features.rooms.watches import Watches
 from partition.features.sync.shared_state import SharedState
 
 
@@ -38,6 +39,7 @@ class RoomServices:
         core.timer_runs.was_set.connect(self.members.cancel_late_timer)
         self.search = RoomSearch(core.objects, core.dispatcher, router)
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
-        self.joins = Joins(rooms, self.members, outcomes, router, shared, core.rejections)
-        self.resumes = Resumes(rooms, self.members, shared, router, turn)
+        self.watches = Watches(core, self.members, shared)
+        self.joins = Joins(rooms, self.members, outcomes, router, shared, core.rejections, self.watches)
+        self.resumes = Resumes(rooms, self.members, shared, router, turn, self.watches)
         self.downtime = Downtime(core)

@@ -34,6 +34,7 @@ class StoredRoom(StoredRecord):
     has_overdue_work: bool = False
     outage: tuple[float, float] | None = None
     guests: list[int] = field(default_factory=list)
+    watched: int = 0
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:

@@ -63,6 +63,7 @@ class Scheduler:
                 worlds.ticks,
                 core.states,
                 rooms.members,
+                rooms.watches,
                 sessions.gate,
                 sessions.presence,
                 held_calls,
@@ -83,6 +84,7 @@ class Scheduler:
             ],
             slow=(
                 rooms.downtime,
+                rooms.watches,
                 sessions.gate,
                 waiting_logins,
                 expiry,

@@ -30,8 +30,10 @@ from connserver.protocol.hello import hello_fields, time_fields
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import RESERVED, Message, Value, pack
 from connserver.protocol.names import BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, composed
+from connserver.protocol.watch_rooms import WATCH_PREFIX, is_watch_room, resolve_watch_room
 from partition.declared.plugin_table import PLAIN, PluginTable
 from partition.features.core import Core
+from partition.features.rooms.watches import not_allowed
 from partition.features.sessions.auth.access import veto_of
 from partition.features.sessions.services import SessionServices
 from partition.features.sessions.session import Session, caller_of_session
@@ -186,6 +188,10 @@ def room_join(
 ) -> Message | None:
     """Join a room, or find one of a kind. The room's group replies, and then sends `history` past events."""
     room = _room(session, fields)
+    if is_watch_room(room):
+        room = resolve_watch_room(room, services.core.plugins.watch_aliases)
+        if services.core.dispatcher.level < FeatureLevel.RESTORES:
+            raise not_allowed()  # release 0.7.0 would open a plain room
     world = services.core.plugins.worlds.get(room)
     if world is None and "chunks" in fields and services.core.plugins.room_kind(room) is PLAIN:
         worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
@@ -301,6 +307,8 @@ def _ask(services: BuiltinServices, question: Who | Send) -> None:
 def _require_member(session: Session, room: str) -> None:
     if room not in session.rooms:
         raise ClientError("forbidden", f"not a member of {room}: send room.join first")
+    if is_watch_room(room):
+        raise ClientError("forbidden", f"{room} only shows an object: call its methods on the client instead")
 
 
 def _refuse_world(services: BuiltinServices, room: str) -> None:
@@ -315,7 +323,7 @@ def _is_open(services: BuiltinServices, room: str) -> bool:
     kind = services.core.plugins.room_kind(room)
     if kind is not PLAIN:
         return kind.declared.open
-    return services.open_rooms or room.startswith((BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX))
+    return services.open_rooms or room.startswith((BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, WATCH_PREFIX))
 
 
 def _require_open(services: BuiltinServices, room: str) -> None:

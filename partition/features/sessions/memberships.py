@@ -14,10 +14,11 @@ from collections.abc import Callable
 
 import msgspec
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import MATCHES_PER_USER
-from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, unpack
+from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import RoomKind
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.members import REMOVED
@@ -126,7 +127,7 @@ class Memberships:
         self._outcomes.replies.mark_pending(request)
         if not is_search:
             number = self._sessions.begin_join(session, room, hears)
-            self._router.send(named_id("room", room), msgspec.structs.replace(join, number=number))
+            self._router.send(room_id(room), msgspec.structs.replace(join, number=number))
         else:
             search = search_id(kind.name, [join.by.get(criterion.name) for criterion in kind.by])
             self._search(session, msgspec.structs.replace(join, search=search))
@@ -185,7 +186,7 @@ class Memberships:
             # the room through another one.
             if session is None or not self._sessions.is_in(session, room, joined.number):
                 leave = Leave(room, joined.session, joined.number, removed=True)  # the client has the state
-                self._router.send(named_id("room", room), leave)
+                self._router.send(room_id(room), leave)
             self._refuse_left(joined.question, room)
             if session is not None and search is not None:
                 self._sessions.end_search(session, joined.number)
@@ -199,9 +200,7 @@ class Memberships:
             )
         if joined.inside and joined.has_waited and (session is None or room not in session.rooms):
             # The session's leave has overtaken the join.
-            self._router.send(
-                named_id("room", room), Leave(room, joined.session, joined.number, removed=True)
-            )
+            self._router.send(room_id(room), Leave(room, joined.session, joined.number, removed=True))
             return
         if session is None:
             return
@@ -265,7 +264,7 @@ class Memberships:
         number = self._sessions.leave_room(session, room)
         if not self._notify_world(session, room):
             self._router.send(
-                named_id("room", room),
+                room_id(room),
                 Leave(room=room, session=session.oid, number=number, removed=removed, question=request),
             )
         elif request is not None:
@@ -296,6 +295,8 @@ class Memberships:
     def _on_removed(self, removed: Removed) -> None:
         """Forget a membership that a room has ended, unless the session has joined again since."""
         session = self._sessions.get(removed.session)
+        if session is not None and session.binding is None and is_watch_room(removed.room):
+            return  # a resume lists only some of a client's many watches, so the room must tell it again
         if session is not None and session.rooms.get(removed.room, removed.number + 1) <= removed.number:
             self._sessions.leave_room(session, removed.room)
 
@@ -303,7 +304,7 @@ class Memberships:
         """Remove an ending session from all its rooms and searches."""
         for room, number in sorted(session.rooms.items()):
             if not self._notify_world(session, room):
-                self._router.send(named_id("room", room), Leave(room, session.oid, number))
+                self._router.send(room_id(room), Leave(room, session.oid, number))
         searches, session.searches = session.searches, {}
         for search in searches.values():
             self._start_queued(search, without=session.oid)
@@ -313,7 +314,7 @@ class Memberships:
     def report_loss(self, session: Session, room: str) -> None:
         """Tell a room that a session has no connection."""
         if not self._notify_world(session, room):
-            self._router.send(named_id("room", room), Lose(room, session.oid))
+            self._router.send(room_id(room), Lose(room, session.oid))
 
     def lose_all(self, session: Session) -> None:
         """Report a session's disconnect to all rooms that track presence."""
@@ -338,6 +339,8 @@ class Memberships:
     def _resume(self, session: Session, room: str, seq: int | None, profile: Message | None = None) -> None:
         if self._notify_world(session, room):
             return
+        if is_watch_room(room) and self._outcomes.dispatcher.level < FeatureLevel.RESTORES:
+            return  # release 0.7.0 has taken it for a plain room, and would open that in the wrong group
         session.view_source = ""  # this carries a view, which can cross a newer one that the room has set
         resume = Resume(
             room=room,
@@ -351,7 +354,7 @@ class Memberships:
             profile=profile,
             seq=seq,
         )
-        self._router.send(named_id("room", room), resume)
+        self._router.send(room_id(room), resume)
 
     # --- calls ---
 
@@ -367,12 +370,12 @@ class Memberships:
         if method.fast:
             method.signature.bind(arguments)
             call = CallRoom(room, method.name, arguments, caller)
-            self._router.send_volatile(named_id("room", room), call)
+            self._router.send_volatile(room_id(room), call)
             self._outcomes.replies.received(request)
             return
         self._outcomes.replies.mark_pending(request)
         self._router.send(
-            named_id("room", room),
+            room_id(room),
             CallRoom(room=room, method=method.name, arguments=arguments, caller=caller, question=request),
         )
 

@@ -15,6 +15,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
+from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.objects import Object
 from partition.declared.plugin_table import PluginTable, RoomKind
@@ -80,7 +81,7 @@ class RoomStates:
 
     def publish(self, room: Room, kind: Kind, change: SharedChange, newcomers: Set[int]) -> None:
         """Send a change of stored fields, except to `newcomers`, who get the full state."""
-        if room.closing or not room.connections():
+        if room.closing or room.is_stale or not room.connections():
             return  # members keep the final state while `on_leave` runs for each in turn
         if change.former is None:
             self.refresh(room, newcomers)
@@ -92,6 +93,9 @@ class RoomStates:
 
     def refresh(self, room: Room, newcomers: Set[int] = frozenset()) -> None:
         """Send the full state to all clients except `newcomers`."""
+        if room.watched:
+            self._send_watched(room, room.connections_except(newcomers))
+            return
         full_states: FullStates = {}
         for viewer in room.viewers.values():
             if viewer.session not in newcomers:
@@ -104,6 +108,9 @@ class RoomStates:
         recipients.
         """
         if viewer.binding == NOT_CONNECTED:
+            return
+        if room.watched:
+            self._send_watched(room, room.connections_of([viewer.session]))
             return
         state = full_states.get(room.oid)
         if state is None:
@@ -122,6 +129,20 @@ class RoomStates:
             head["ack"] = viewer.acked
         gateway, connection = viewer.binding
         self._turn.output(gateway, [connection], OutputKind.EVENT, state.message(head, room, viewer, key))
+
+    def _send_watched(self, room: Room, connections: Connections) -> None:
+        """Send the full state of a watched object. All watchers see the same, so a gateway gets one copy."""
+        image = self._store.image(room.watched)
+        kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
+        if kind is not None:
+            # `on_watch` has just loaded the object, which determines `Kind.differs`.
+            head: Message = {
+                "msg": "room.shared",
+                "room": room.name,
+                "key": format_oid(room.watched),
+                "seq": 0,
+            }
+            self._send(connections, {**head, "set": shared_state(kind, image), "all": True})
 
     def _full_state(self, room: Room) -> FullState:
         kind, live = self._kind_of(room), self._live(room)

@@ -1,4 +1,4 @@
-"""Sends the shared state of rooms and users: the full state to a newcomer, and deltas after that.
+"""Sends the shared state of rooms, users and watched objects: in full to a newcomer, and then as deltas.
 
 Changes and newcomers are buffered until the turn's next output. This coalesces simultaneous changes, and
 keeps them in order with everything else that is sent.
@@ -21,8 +21,10 @@ from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
 from partition.features.sync.full_state import FullStates
 from partition.features.sync.room_states import RoomStates
+from partition.kernel.signals import Signal
 from partition.kernel.turn import TurnBuilder
 from partition.messages.pending_requests import RequestSource
+from partition.objects.schema.kinds import Kind
 from partition.objects.shared_change import SharedChange, combined
 
 REFRESHED_PER_TICK = 256
@@ -56,6 +58,8 @@ class SharedState:
         rates: InitialStateRates,
         turn: TurnBuilder,
     ) -> None:
+        self.watched_changed: Signal[[list[int]]] = Signal()
+        """Changes of these watched objects are buffered, and the next output will send them."""
         self._dispatcher = outcomes.dispatcher
         self._store = outcomes.dispatcher.store
         self._rooms = room_states.rooms
@@ -82,6 +86,10 @@ class SharedState:
         for change in changes:
             self._changes.setdefault(change.image.oid, []).append(change)
         self._turn.postpone(self._send_all, 0)
+        if self._rooms.watching:
+            watched = {change.image.oid for change in changes} & self._rooms.watching.keys()
+            if watched:
+                self.watched_changed.emit(sorted(watched))
 
     def broadcast(self, event: bytes) -> None:
         """Buffer an event for all connected clients."""
@@ -104,6 +112,14 @@ class SharedState:
         self._newcomers.append(newcomer)
         size = 0 if has_state else self._store.size_of(room.object)
         self._turn.postpone(self._send_all, size + sum(map(len, events)))
+        if room.watched:
+            self._turn.send_postponed()  # `on_watch` has allowed this state, and might refuse a later one
+
+    def refresh_watchers(self, room: Room) -> None:
+        """Send the full state of a stale watch room, and its changes from now on."""
+        self._turn.send_postponed()  # skips the room's buffered changes, which the full state includes
+        room.is_stale = False
+        self._room_states.refresh(room)
 
     def _send(self) -> None:
         if self._broadcasts:
@@ -122,17 +138,25 @@ class SharedState:
             elif kind is not None and not issubclass(kind.cls, RoomObject):
                 self.user_states.publish(kind, change)
             elif kind is not None and room is not None:
-                left_out = {session for number, session in needs_state if number == room.oid}
-                self._room_states.publish(room, kind, change, left_out)
+                self._publish(room, kind, change, needs_state)
+            if oid in self._rooms.watching and kind is not None and change.image.data is not None:
+                for watch_room in self._rooms.watching[oid].values():
+                    self._publish(watch_room, kind, change, needs_state)
         full_states: FullStates = {}
         for newcomer in newcomers:
             key = newcomer.room.oid, newcomer.session
             self._send_initial_state(newcomer, full_states, send_state=key in needs_state)
             needs_state.discard(key)
 
+    def _publish(
+        self, room: Room, kind: Kind, change: SharedChange, needs_state: set[tuple[int, int]]
+    ) -> None:
+        left_out = {session for number, session in needs_state if number == room.oid}
+        self._room_states.publish(room, kind, change, left_out)
+
     def _send_initial_state(self, newcomer: _Newcomer, full_states: FullStates, *, send_state: bool) -> None:
         room, viewer, before = newcomer.room, newcomer.room.viewers.get(newcomer.session), self._turn.size
-        if viewer is not None and room.kind and send_state:
+        if viewer is not None and (room.kind or room.watched) and send_state:
             self._room_states.send_full_state(room, viewer, full_states)
         if newcomer.reply is not None:
             (gateway, connection, sequence), body = newcomer.reply

@@ -10,6 +10,7 @@ These operations are not logged, and can be lost in a failover.
 from __future__ import annotations
 
 from connserver.protocol.ids import named_id
+from connserver.protocol.watch_rooms import is_watch_room
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
@@ -68,7 +69,7 @@ class Views:
             may_have_crossed, session.view_source = session.view_source != source, source
             # An unchanged view is sent, too: an earlier message to a room may have been lost.
             for room in session.rooms:
-                if room != source or may_have_crossed:
+                if (room != source or may_have_crossed) and not is_watch_room(room):
                     self._router.send_volatile(
                         named_id("room", room), SetRoomView(room, session.oid, view, room == source)
                     )

@@ -115,6 +115,12 @@ SHOW: Final = _exception(
     "It has no connection that could hold it, so its search fails.",
     when_blocked=WhenBlocked.SKIP,
 )
+WATCH: Final = _exception(
+    replace(CHECK, is_stored=False),
+    "An ordinary kind's `on_watch`",
+    "It runs before each update of its watchers, who wait while it is tried again.",
+    when_blocked=WhenBlocked.SKIP,
+)
 
 # --- stored work, which nobody would repeat ---
 

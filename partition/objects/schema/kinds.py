@@ -206,6 +206,8 @@ class Kind(Struct, eq=False):
     """Stored fields that may hold lists or maps."""
     shared: tuple[Field, ...] = ()
     """Stored fields that clients see."""
+    is_always_synced: bool = True
+    """False if clients see these fields only while they watch an object."""
     fast: tuple[Field, ...] = ()
     """Transient fields that clients see."""
     deadlines: tuple[str, ...] = ()

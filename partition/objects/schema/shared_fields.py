@@ -26,8 +26,8 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
         for name in ("fast", "owner", "roles", "deadline", "rewind_s"):
             if getattr(shared, name):
                 raise TypeError(
-                    f"`{name}` is for fields of a RoomObject: those of a user object go to that user only, "
-                    "and those of a state to all its clients"
+                    f"`{name}` is for fields of a RoomObject: every client that sees a user object, a state "
+                    "or a watched object gets all of its shared fields"
                 )
     for name in ("fast", "owner"):
         if getattr(shared, name) and not isinstance(type_, MapOf):

@@ -11,6 +11,7 @@ but takes a quick pass over a list that was used. See docs/performance.md#data-s
 
 from __future__ import annotations
 
+from collections.abc import Container
 from operator import is_
 from typing import Any
 
@@ -164,7 +165,9 @@ class Draft(Struct, eq=False):
             for name, field in kind.fields.items()
         )
 
-    def store(self, kind: Kind, image: Image, known: Parts | None) -> Change | None:
+    def store(
+        self, kind: Kind, image: Image, known: Parts | None, watched: Container[int] = ()
+    ) -> Change | None:
         """After `check`, return the change of the object's image, if there is one."""
         live, before, updates = self.live, self.before, self.updates or {}
         if known or None in self.used.values():
@@ -180,8 +183,8 @@ class Draft(Struct, eq=False):
                     if name not in live._baselines:
                         self.use(kind.fields[name])
                     containers[name] = (updates.get(name) or live._baselines[name]).stored
-            return storing.store(kind, live, before, image, updates, containers)
-        return storing.store(kind, live, before, image, updates, None)
+            return storing.store(kind, live, before, image, updates, containers, watched)
+        return storing.store(kind, live, before, image, updates, None, watched)
 
     def _check_assigned(self, kind: Kind, transients: dict[str, set[Any] | None]) -> bool:
         """Check the assigned values, except for containers. Returns whether a stored one has changed."""

@@ -6,7 +6,7 @@ changed are not packed again. The bytes are the same as if the object were packe
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any
 
 import msgpack
@@ -46,6 +46,7 @@ def store(
     image: Image,
     updates: Mapping[str, Update],
     containers: Mapping[str, bytes] | None,
+    watched: Container[int],
 ) -> Change | None:
     """Return the change of an object whose fields are checked; None if its image stays the same.
 
@@ -56,7 +57,8 @@ def store(
     if not _is_migrated(kind, image):
         if data == image.data:
             return None  # such as when the last entry of a map was removed and added again
-        parts = tuple(_shared_parts(kind, live, before, updates)) if kind.shared else ()
+        if kind.shared and (kind.is_always_synced or image.oid in watched):
+            parts = tuple(_shared_parts(kind, live, before, updates))
     return Change(Image(image.oid, kind.name, kind.schema, data), kind, live, parts)
 
 

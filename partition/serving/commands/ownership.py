@@ -11,6 +11,7 @@ from connserver.cluster.admin_api.base import Request
 from connserver.cluster.admin_api.worlds import LocateBodies
 from connserver.errors import TRY_AGAIN, Retryable
 from connserver.protocol.ids import format_oid, named_id, parse_oid
+from connserver.protocol.watch_rooms import room_id
 from partition.group import Group
 
 
@@ -45,6 +46,6 @@ def _addressed_objects(request: Request[object]) -> list[int]:
         case players.ListPlayerObjects():
             return [named_id("user", user) for user in request.users]
         case players.ListRooms() | players.ListMembers() | players.CloseRoom() if request.room:
-            return [named_id("room", request.room)]
+            return [room_id(request.room)]
         case _:
             return []

@@ -169,19 +169,20 @@ void carry_out(const Value& step, const Answer& answer) {
   if (what == "join") {
     Value fields = step["fields"];
     if (!step["history"].is_null()) fields.as_map()["history"] = step["history"];
-    return client.join(
-        step["room"].text(), fields, [&player, answer, rest = step["rest"].truth()](const RoomPtr& room) {
-          if (!room->error.empty())
-            return answer(answer_of({room->error, room->reason, room->code, {}, false}, {}));
-          Heard& heard = player.listen(room);
-          const Value joined{{"room", room->name}, {"key", room->key}, {"shared", room->shared()}};
-          if (!rest) return answer(ok(joined));
-          when_over(heard, [&heard, answer, joined] {
-            Value with_rest = joined;
-            with_rest.as_map()["rest"] = heard.events;
-            answer(ok(with_rest));
-          });
-        });
+    const auto done = [&player, answer, rest = step["rest"].truth()](const RoomPtr& room) {
+      if (!room->error.empty())
+        return answer(answer_of({room->error, room->reason, room->code, {}, false}, {}));
+      Heard& heard = player.listen(room);
+      const Value joined{{"room", room->name}, {"key", room->key}, {"shared", room->shared()}};
+      if (!rest) return answer(ok(joined));
+      when_over(heard, [&heard, answer, joined] {
+        Value with_rest = joined;
+        with_rest.as_map()["rest"] = heard.events;
+        answer(ok(with_rest));
+      });
+    };
+    if (!step["object"].is_null()) return client.watch(step["object"].text(), done);
+    return client.join(step["room"].text(), fields, done);
   }
 
   const RoomPtr room = step["room"].is_null() ? nullptr : client.room(step["room"].text());

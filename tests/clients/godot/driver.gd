@@ -258,7 +258,10 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 		"join":
 			if "history" in step:
 				fields.history = step.history
-			room = _listen(await me.join(step.room, fields))
+			if "object" in step:
+				room = _listen(await me.watch(step.object))
+			else:
+				room = _listen(await me.join(step.room, fields))
 			if room.error:
 				return _told(
 					ConnServerReply.new(

@@ -157,7 +157,8 @@ static class Driver
     {
         if (step.ContainsKey("history"))
             fields["history"] = step["history"];
-        var room = Listen(await me.Join(step.GetText("room"), fields));
+        var joining = step.ContainsKey("object") ? me.Watch(step.GetText("object")) : me.Join(step.GetText("room"), fields);
+        var room = Listen(await joining);
         Check();
         var rest = step.ContainsKey("rest") ? await Rest(room) : new List<object>();
         return new Map { ["room"] = room.Name, ["key"] = room.Key, ["shared"] = room.Shared, ["rest"] = rest };

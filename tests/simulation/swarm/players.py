@@ -44,6 +44,8 @@ class Player(Bot):
         self.ref = format_oid(self.oid)
         self.is_erasable = is_erasable
         self.refusal: Fields = {}
+        self.listeners: list[Callable[[Fields, Fields | None], None]] = []
+        """Each gets every event after it is applied, and the mirror that its room had, if any."""
         self._away_until = 0.0
         super().__init__(world, label, [], [], 0)
 
@@ -165,6 +167,7 @@ class Player(Bot):
             )
             self.last_event = event["n"]
         room = event.get("room", "")
+        mirror = self.mirrors.get(room)
         match event["msg"]:
             case "room.left":
                 self._forget(room)
@@ -189,6 +192,8 @@ class Player(Bot):
                     self._times[room] = event["t"]
             case "session.shared" | "session.state":
                 self._mirror(event.get("state", ""), event)
+        for listener in self.listeners:
+            listener(event, mirror)
 
     def _mirror(self, name: str, event: Fields) -> None:
         if event.get("all"):

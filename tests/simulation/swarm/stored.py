@@ -12,7 +12,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from tests.simulation.whole.world import WholeWorld
 
-HOLDERS = ("player", "vault", "guild", "lot", "table", "twin", "loot", "hero")
+HOLDERS = ("player", "vault", "guild", "lot", "table", "twin", "loot", "hero", "village")
 """The kinds that derive from the game's `Holder`. A renamed kind is stored under its first name."""
 
 Fields = dict[str, Any]

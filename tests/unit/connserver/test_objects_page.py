@@ -73,3 +73,11 @@ def test_a_mill_skips_the_runs_of_an_outage(world: TestWorld) -> None:
     world.restart(seconds=3600)
     world.advance(5)
     assert world.fields(mill)["flour"] == 3
+
+
+def test_a_resident_watches_a_village_until_it_moves_out(world: TestWorld) -> None:
+    ann = world.login("ann")
+    village = world.create("village", residents=["ann"])
+    assert ann.shared(ann.watch(village)) == {"wood": 0}
+    world.put(village, residents=[])
+    assert ann.events()[-1]["reason"] == "removed"

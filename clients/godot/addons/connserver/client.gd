@@ -159,6 +159,12 @@ func join(room_name: String, fields := {}) -> ConnServerRoom:
 	return null
 
 
+## Watches an object, given as [code]KIND:NAME[/code] or by its ID, and returns a read-only room
+## with its shared fields. If the game does not allow that, the room's [code]error[/code] says so.
+func watch(target: String) -> ConnServerRoom:
+	return await join("cs.watch:" + target)
+
+
 ## Joins a world, and returns once the avatar and its surroundings have arrived. If the join fails,
 ## the world's [code]error[/code] says why. A bot that needs neither the map's tiles nor exact
 ## prediction at walls can turn [param loads_chunks] off.

@@ -18,6 +18,7 @@ from tests.simulation.swarm.features.sessions import Sessions
 from tests.simulation.swarm.features.trades import Trades
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.features.updates import Updates
+from tests.simulation.swarm.features.villages import Villages
 
 FEATURES = (
     Sessions,
@@ -36,6 +37,7 @@ FEATURES = (
     Community,
     Rooms,
     Guilds,
+    Villages,
     Undo,
 )
 

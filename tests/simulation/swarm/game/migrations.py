@@ -9,6 +9,7 @@ from .realm import Hero, Loot, realm
 from .release import EDITS
 from .rooms import Table
 from .updates import Twin, Wisp
+from .villages import Village
 
 Fields = dict[str, Any]
 
@@ -30,7 +31,7 @@ if "types" in EDITS:
     plugin.migrate(Finish, renamed={"FOIL": "SHINY"})
     plugin.migrate(receive, renamed={"fee": "postage"})
 
-for kind in (Player, Vault, Guild, Lot, Table, Twin, Loot, Hero):
+for kind in (Player, Vault, Guild, Lot, Table, Twin, Loot, Hero, Village):
     if "mills" in EDITS:
         plugin.migrate(kind, to=2, converted={"worth": (lambda old: old * 1000, lambda new: new // 1000)})
     if "cents" in EDITS:
