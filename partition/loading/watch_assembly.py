@@ -14,9 +14,9 @@ from connserver.plugin.editions import NEWEST, Rule
 from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.state import GameState
-from connserver.plugin.verdicts import NOT_ALLOWED, require_consent
+from connserver.plugin.verdicts import NOT_ALLOWED
 from connserver.world import Entity, Instance
-from partition.context.checks import Remedy, require_read_only, with_remedy
+from partition.context.checks import Remedy, as_check, require_read_only
 from partition.context.context import RunContext
 from partition.declared.plugin_table import PluginTable
 from partition.kernel.handlers.methods import Method
@@ -85,7 +85,7 @@ def _as_method(hook: Callable[..., Any], kind: Kind, table: PluginTable) -> Meth
         name=name,
         plugin=kind.plugin,
         version=table.plugins[kind.plugin],
-        function=with_remedy(partial(_ask, hook), IN_ON_WATCH),
+        function=partial(_ask, as_check(hook, IN_ON_WATCH)),
         source=source,
         signature=replace(signature, me=None),
     )
@@ -93,7 +93,7 @@ def _as_method(hook: Callable[..., Any], kind: Kind, table: PluginTable) -> Meth
 
 def _ask(hook: Callable[..., Any], ctx: RunContext, oid: int) -> None:
     """Run a hook. Its object is not `me`, for whose loan it could have to wait."""
-    result = require_consent(hook, hook(ctx.transaction.get(oid), ctx))
+    result = hook(ctx.transaction.get(oid), ctx)
     if result is not None and result is not True:
         if result:
             raise TypeError(f"on_watch returned a {type(result).__name__}; return True or False")

@@ -171,7 +171,7 @@ def refuse(village: Any, ctx: Context) -> None:
         (refuse, ""),
         (lambda village, ctx: False, ""),
         (lambda village, ctx: village.guests & {"nobody"}, ""),
-        (lambda village, ctx: "no", "returned a str"),
+        (lambda village, ctx: "no", "on_watch returned a"),
         (lambda village, ctx: 1 / 0, "ZeroDivisionError"),
         (lambda village, ctx: village.news.append("seen"), "must not change or send"),
         (lambda village, ctx: ctx.tell(ctx.user, "seen"), "must not change or send"),
