@@ -146,7 +146,7 @@ class Group:
         )
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
-        self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
+        self.people = People(core, self.room_services.members.attendance)
         self.session_services = SessionServices(
             core,
             self.sync,
@@ -221,6 +221,7 @@ class Group:
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
             self.stops.load(session.logged_in for _, session in self.system_objects.all(StoredSession))
+            self.core.drains.load()
             self.states.load()
             self._load_registries(on_turn)
             for part in dependents:
@@ -332,6 +333,7 @@ class Group:
         self.executor.plugins_changed()
         self.scheduler.periodic_tasks.plugins_changed()
         self.scheduler.rewrites.plugins_changed()
+        self.scheduler.gate_polls.plugins_changed()
         self.session_services.erasures.plugins_changed()
         self.room_services.members.load()
         self._start_world_time()

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from random import Random
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar, overload
 
+from connserver.errors import Refused
 from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
@@ -403,6 +404,14 @@ class Context(ABC):
     def _stopped_s(self, since: float) -> float:
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0
+
+    def _is_paused(self, room: Object) -> bool:
+        """For built-in parts: whether a room of this partition waits for players during maintenance."""
+        return False
+
+    def _drain_refusal(self, kind: str) -> Refused | None:
+        """For built-in parts: why the gate lets no match of this kind of room start."""
+        return None
 
     @abstractmethod
     def timer(self, name: str, on: Target | None = None) -> Timer:

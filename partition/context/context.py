@@ -544,6 +544,12 @@ class RunContext(Context):
     def _stopped_s(self, since: float) -> float:
         return self._environment.stopped_s(since)
 
+    def _is_paused(self, room: Object) -> bool:
+        return self._environment.people.is_paused(room.oid)
+
+    def _drain_refusal(self, kind: str) -> Refused | None:
+        return self._environment.people.drain_refusal(kind)
+
     def timer(self, name: str, on: Target | None = None) -> Timer:
         if not isinstance(name, str) or not is_name(name):
             raise ValueError(

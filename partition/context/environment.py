@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from msgspec import Struct
 
+from connserver.errors import Refused
 from connserver.plugin.context import Topology
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
@@ -48,6 +49,12 @@ class People(Protocol):
 
     def spectators(self, room: str) -> list[Member]:
         """The spectators of a room that has an object, sorted by name."""
+
+    def is_paused(self, room: int) -> bool:
+        """Whether maintenance has paused the room with this object."""
+
+    def drain_refusal(self, kind: str) -> Refused | None:
+        """Why no match of this kind may start."""
 
     def roles(self, user: int) -> frozenset[str]:
         """The roles that a user has in its sessions, and from operators."""
@@ -149,6 +156,14 @@ class Nobody:
     def roles(self, user: int) -> frozenset[str]:
         """Always empty."""
         return frozenset()
+
+    def is_paused(self, room: int) -> bool:
+        """Always false."""
+        return False
+
+    def drain_refusal(self, kind: str) -> Refused | None:
+        """Always None."""
+        return None
 
     def claims(self, session: int) -> Message:
         """Always empty."""

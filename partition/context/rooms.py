@@ -138,6 +138,8 @@ class RunRoom(Room):
         self._context.require_members(self._name)
         if self._context.method.name.endswith(".on_start"):
             raise ValueError("ctx.room().start() in on_start: the room has just started")
+        if refusal := self._context._drain_refusal(self._name.partition(":")[0]):
+            raise refusal
         self._context.add(RoomStart(room=self._name))
 
     def close(self) -> None:

@@ -110,6 +110,18 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
         return sorted(name for name, method in self.methods.items() if method.fast and not method.guard)
 
     @property
+    def has_deadlines(self) -> bool:
+        """Whether outages are added to its fields and timers."""
+        if self.kind is None:
+            return False
+        return bool(self.kind.deadlines or getattr(self.kind.cls, "DOWNTIME_FIELD", ""))
+
+    @property
+    def is_match(self) -> bool:
+        """Whether its rooms pause in maintenance and can be drained, unlike a chat channel or a hub."""
+        return self.declared.max_members is not None or self.has_deadlines
+
+    @property
     def tick_period_s(self) -> float:
         """The period of the fastest tick; infinity if there is none."""
         return min((tick.period_s for tick, _ in self.declared.ticks), default=inf)

@@ -13,6 +13,8 @@ from partition.features.host import Host
 from partition.features.ledger.blanking import Blanking
 from partition.features.ledger.ledger import Ledger
 from partition.features.ledger.recording import Recording
+from partition.features.rooms.drains import Drains
+from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.stored_form import StoredRoom
 from partition.features.sessions.rejections import Rejections
@@ -86,6 +88,8 @@ class Core:
         executor = self.executor = Executor(dispatcher, objects, self.router, self.first_partition)
         self.loans = executor.loans
         self.timers = Timers(objects, executor.retries, dispatcher, self.scans)
+        self.pauses = Pauses(self.rooms, dispatcher, self.timers, self.stops)
+        self.drains = Drains(objects, self.first_partition)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = GroupOutcomes(executor, self.reply_sender, self.transients, self.timers, turn)
         self.ledger = Ledger(objects, executor, self.router)

@@ -1,9 +1,12 @@
-"""Remembers when a group did not run, because players who could not come must not lose their data.
+"""Remembers when players could not come, because they must not lose their data or their matches by it.
 
 The group stores the time now and then, and a new primary takes what has passed since for a *stop*. That
 covers a shutdown, an old backup and a clock that is set ahead alike, because a group loads again whenever the
 time is set. An expiry that measures absence stores the Unix time of the last visit, and adds `seconds_since`.
-Nothing is rewritten after a stop, and the stops do not change under one primary.
+Nothing is rewritten after a stop.
+
+*Maintenance* is a stop in which the group runs. It lasts while the gate is closed, and then until the clients
+that were turned away have had time to return.
 
 A stop can seem longer than it was, which only delays an expiry. At least half of each run counts, so no
 sequence of restarts delays it forever.
@@ -16,6 +19,7 @@ from math import inf
 from typing import ClassVar, Final, TypeAlias
 
 from connserver.protocol.ids import object_id
+from connserver.protocol.records import Record, replace
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.objects.schema.kinds import TIME
@@ -33,6 +37,14 @@ Stop: TypeAlias = tuple[float, float]
 """Its start and its end."""
 
 
+class Maintenance(Record):
+    """A stop that has not ended. `until` is infinite until the gate opens, and then `return_s` later."""
+
+    since: float
+    return_s: float
+    until: float = inf
+
+
 class StoredStops(StoredRecord):
     """The last time at which the group is known to have run, and its stops before that, oldest first."""
 
@@ -40,12 +52,14 @@ class StoredStops(StoredRecord):
 
     at: float
     stops: tuple[Stop, ...] = ()
+    maintenance: Maintenance | None = None
 
 
 class Stops:
-    """The stops of a group. It writes nothing unless `can_expire()` says that it has data that can expire."""
+    """The stops of a group. It stores the time only if `can_expire()` says that some data can expire."""
 
     def __init__(self, objects: SystemObjects, first_partition: int, can_expire: Callable[[], bool]) -> None:
+        self.maintenance: Maintenance | None = None
         self._objects = objects
         self._turn = objects.turn
         self._oid = object_id(first_partition, STOPS_LOCAL)
@@ -64,17 +78,55 @@ class Stops:
         stored = self._objects.get(self._oid, StoredStops) or StoredStops(at=max(known_times, default=0.0))
         # A clock that is set back cancels the stop that it caused by running ahead.
         stops = [(start, min(end, now)) for start, end in stored.stops if start < now]
-        if now - stored.at > MIN_STOP_S:
-            stops.append((stored.at, now))
-        if len(stops) > MAX_STOPS:
-            _merge_shortest(stops)
         self._stops = tuple(stops)
+        if stored.maintenance is not None:
+            # It includes this stop. If the gate is open, the wait for the players starts over.
+            self.maintenance = Maintenance(min(stored.maintenance.since, now), stored.maintenance.return_s)
+        elif now - stored.at > MIN_STOP_S:
+            self._add_stop(stored.at)
         self._recorded_at = stored.at if stored.at <= now else 0.0
         self._due = self._recorded_at + INTERVAL_S if self._can_expire() else inf
 
+    def _add_stop(self, since: float) -> None:
+        stops = [*self._stops, (since, self._turn.now)]
+        if len(stops) > MAX_STOPS:
+            _merge_shortest(stops)
+        self._stops = tuple(stops)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the gate is closed for maintenance."""
+        return self.maintenance is not None and self.maintenance.until == inf
+
+    def close(self, return_s: float) -> None:
+        """Begin or continue maintenance. A client that is turned away now tries again within `return_s`."""
+        former = self.maintenance or Maintenance(self._turn.now, return_s)
+        self._change(Maintenance(former.since, max(former.return_s, return_s)))
+
+    def await_players(self) -> None:
+        """Note that the gate is open."""
+        if self.maintenance is not None and self.is_closed:
+            self._change(replace(self.maintenance, until=self._turn.now + self.maintenance.return_s))
+
+    def end_maintenance(self) -> None:
+        """Turn the maintenance into a past stop."""
+        assert self.maintenance is not None
+        self._add_stop(self.maintenance.since)
+        self._change(None)
+
+    def _change(self, maintenance: Maintenance | None) -> None:
+        if maintenance != self.maintenance:
+            self.maintenance = maintenance
+            self._write()
+
+    def _write(self) -> None:
+        self._objects.put(self._oid, StoredStops(self._turn.now, self._stops, self.maintenance))
+
     def seconds_since(self, time: float) -> float:
-        """Return for how long the group was stopped after a Unix time."""
+        """Return for how long players could not come after a Unix time."""
         seconds = 0.0
+        if self.maintenance is not None:
+            seconds = max(0.0, self._turn.now - max(self.maintenance.since, time))
         for start, end in reversed(self._stops):
             if end <= time:
                 break
@@ -88,7 +140,7 @@ class Stops:
             return
         self._due = inf
         if self._can_expire():
-            self._objects.put(self._oid, StoredStops(at=now, stops=self._stops))
+            self._write()
             self._recorded_at = now
             self._due = now + min(max(now - self._loaded_at, INTERVAL_S), MAX_IDLE_INTERVAL_S)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Set
 from math import inf
 from operator import attrgetter, itemgetter
 
@@ -90,6 +90,10 @@ class Timers:
     def __init__(
         self, objects: SystemObjects, retries: Retries, dispatcher: BaseDispatcher, scans: Scans
     ) -> None:
+        self.is_paused: Callable[[int], bool] = lambda target: False
+        """Whether an object's timers must not run. When that may have changed, call `unpause`."""
+        self._paused: set[int] = set()
+        """The objects whose due timers have left the queue because of `is_paused`."""
         self._scans = scans
         self._retries = retries
         self._objects = objects
@@ -262,13 +266,33 @@ class Timers:
                 if due < self._unread.get(oid >> 48, due):
                     continue  # a stale entry is no reason to read its partition
                 timer = self._get(oid)  # an earlier one may have cancelled or replaced it
-                if timer is not None and timer.due == due and oid not in self._waiting:
+                if timer is None or timer.due != due or oid in self._waiting:
+                    continue
+                if not self._pause_if_needed(timer.target):
                     yield timer
         finally:
             self._added = None
             for entry in added:
                 heapq.heappush(self._queue, entry)
             self._compact()
+
+    def _pause_if_needed(self, target: int) -> bool:
+        if not self.is_paused(target):
+            return False
+        self._paused.add(target)
+        return True
+
+    def unpause(self, target: int) -> None:
+        """Queue an object's timers again, if they were paused."""
+        if target in self._paused:
+            self._paused.remove(target)
+            for timer in self._of(target).values():
+                self._enqueue(timer.due, timer.oid)
+
+    def unpause_all(self) -> None:
+        """Queue all paused timers again."""
+        for target in sorted(self._paused):
+            self.unpause(target)
 
     def put_back(self, timer: Timer) -> None:
         """Store a removed timer again that has to wait. It is not queued, but can still be cancelled."""

@@ -21,20 +21,24 @@ IN_GATE: Final = Remedy(
 
 
 def gate_method(declared: HookDeclaration, plugin: Plugin) -> Method:
-    """Return a gate whose function takes the context and the name of the method."""
+    """Return a gate whose function takes the context, the name of the method and the kind of room."""
     name, source = declared.name, declared.source
     parameters = list(parameters_of(declared.function))[1:]
-    if parameters not in ([], ["method"]):
+    if parameters not in ([], ["method"], ["method", "room"]):
         source.refuse(
-            f"{name}: a gate must have the parameters (ctx) or (ctx, method: str); it also runs before the "
-            "user object exists, so read ctx.user_name, ctx.roles and ctx.build"
+            f"{name}: a gate must have the parameters (ctx) or (ctx, method: str), which `room: str` can "
+            "follow; it also runs before the user object exists, so read ctx.user_name, ctx.roles and "
+            "ctx.build"
         )
     check = as_check(declared.function, IN_GATE)
     read_only = f"the gate {name} must not change or send anything; do that in @plugin.on_join or a method"
 
-    def run(context: RunContext, method: str) -> None:
+    def run(context: RunContext, method: str, room: str) -> None:
+        arguments = dict.fromkeys(parameters, method)
+        if "room" in arguments:
+            arguments["room"] = room
         try:
-            check(context, **dict.fromkeys(parameters, method))
+            check(context, **arguments)
         except ClientError as refusal:
             if refusal.retry_after_ms is not None:  # here, a value that is no number fails only the gate
                 refusal.retry_after_ms = int(min(max(refusal.retry_after_ms, 0), LARGEST_INTEGER))

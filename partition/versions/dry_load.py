@@ -283,6 +283,11 @@ def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
             if each.unbound and not each.is_gated
         }
         | {hook.plugin: f"kind {name} can be watched" for name, hook in table.watch_hooks.items()}
+        | {
+            gate.plugin: f"the gate {gate.name} takes `room`"
+            for gate in table.gates
+            if gate.signature.takes("room")
+        }
         | {kind.plugin: f"kind {kind.name} has reuse_names=False" for kind in kinds if not kind.reuse_names},
     }
     return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}

@@ -102,7 +102,7 @@ class RankedMatch(RoomObject):
     ranked_owes_end: bool = False  # whether `end_match` has yet to succeed
     ranked_forfeits: list[str] = []  # noqa: RUF012
     ranked_excused: list[str] = []  # noqa: RUF012  # the players who have not returned from a long outage
-    ranked_downtime: float = 0.0  # since the last check of attendance
+    ranked_downtime: float = 0.0  # since the last check that found nobody away, or excused them
 
     # --- for the game ---
 
@@ -159,7 +159,12 @@ class RankedMatch(RoomObject):
     def _require_start(self, ctx: Context, member: Member | None = None) -> None:
         if self.phase == "starting":
             raise Refused("not_started", "the match has not started yet")
-        if member is not None and member.key in self.ranked_excused:
+        if member is None:
+            return
+        if self.phase == "playing" and self.away and ctx._is_paused(self):
+            # Staff, or whoever is back first, must not beat an opponent who cannot come.
+            raise Refused("paused", "the match waits for its players to return from maintenance")
+        if member.key in self.ranked_excused:
             self.ranked_excused.remove(member.key)
 
     def _take_seat(self, ctx: Context, user: Ref[Object], seat: Seat, players: int, queue: str) -> bool:
@@ -180,7 +185,7 @@ class RankedMatch(RoomObject):
             )
             # No requeueing from here on, or an `on_start` that fails would match the same players forever.
             ctx.timer("ranked").set(self._close_match, after_s=START_TIMEOUT_S)
-            with suppress(Refused):  # nobody is connected, so the start times out
+            with suppress(Refused):  # nobody is connected, or a drain has begun, so the start times out
                 ctx.room().start()
         return True
 
@@ -225,6 +230,8 @@ class RankedMatch(RoomObject):
         if remainder(self.ranked_downtime, FORMER_DOWNTIME_ORIGIN) >= LONG_OUTAGE_S:
             self.ranked_excused = list(self.ranked_unsettled)
             ctx.timer("ranked-return").set(self._end_excuses, after_s=RETURN_S)
+        elif self.away:
+            return  # maintenance arrives in pieces, which must add up
         self.ranked_downtime = 0.0
 
     def _end_excuses(self, ctx: Context) -> None:
@@ -292,7 +299,8 @@ class RankedMatch(RoomObject):
             self._request_end(ctx)
         seats = self.ranked_seats
         present = [(member, seats[member.key]) for member in ctx.room().members() if member.key in seats]
-        if len(present) == len(seats) and not self.ranked_forfeits:
+        is_draining = ctx._drain_refusal(self.named.partition(":")[0]) is not None
+        if len(present) == len(seats) and not self.ranked_forfeits and not is_draining:
             self.RULES.offer_rematch(ctx, self.queue, present)
         ctx.timer("ranked").set(self._close_match, after_s=CLOSE_DELAY_S)
 

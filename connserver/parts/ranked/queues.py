@@ -18,7 +18,7 @@ from random import Random
 from statistics import fmean
 from typing import Final
 
-from connserver import Context, Object, Plugin
+from connserver import Context, Object, Plugin, Refused
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
@@ -86,10 +86,12 @@ class Queues(Part):
         options: QueueOptions,
         on_match: Callable[[Context, list[Pairing]], None],
         on_drop: Callable[[Context, Entrant, str], None],
+        drain_refusal: Callable[[Context], Refused | None],
     ) -> None:
         self.options = options
         self._on_match = on_match
         self._on_drop = on_drop
+        self._drain_refusal = drain_refusal
         super().__init__(plugin, name)
         plugin.every(hz=1 / REPAIR_INTERVAL_S, kind=self.Queue)(self._repair)
 
@@ -202,6 +204,8 @@ class Queues(Part):
             me.is_sweeping = False
             timer.cancel()
             return
+        if self._drain_refusal(ctx) is not None:
+            return
         earlier = (ctx.objects.get(ref, self.Ticket) for ref in carried)
         tickets: dict[int, Queues.Ticket] = {
             ticket.oid: ticket for ticket in (*earlier, *page) if ticket and ticket.queue == me.named
@@ -266,5 +270,7 @@ def _draw_sides(ctx: Context, teams: list[list[Queues.Ticket]]) -> list[Pairing]
 
 
 def _clock(ctx: Context, queue: Queues.Queue) -> float:
-    elapsed_s = ctx.now - queue.woke_at if queue.is_sweeping else 0.0
+    if not queue.is_sweeping:
+        return queue.clock
+    elapsed_s = ctx.now - queue.woke_at - ctx._stopped_s(queue.woke_at)
     return queue.clock + max(0.0, min(elapsed_s, 2 * SWEEP_INTERVAL_S))

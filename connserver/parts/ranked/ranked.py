@@ -152,7 +152,9 @@ class Ranked(Part):
         )
         self._match_by = match_by
         self._block_lists, self._max_blocks = blocks, max_blocks
-        self._queues = Queues(plugin, name, options, self._announce_match, self._announce_drop)
+        self._queues = Queues(
+            plugin, name, options, self._announce_match, self._announce_drop, self._drain_refusal
+        )
         self._board = board or Ranking(plugin, name, keep="latest")
         self._min_matches = min_matches
         self._room_kind, self._room_class = "", RankedMatch
@@ -236,6 +238,8 @@ class Ranked(Part):
         if queue and queue not in names:
             raise Refused("no_queue", f"there is no such queue; choose one of {', '.join(names)}")
         queue = queue or names[0]
+        if refusal := self._drain_refusal(ctx):
+            raise refusal
         ctx.check("ranked", me, name=self.name, queue=queue)
         record = self._record(ctx, me.named) or ctx.objects.create(self._Record, near=me, player=me.named)
         self._offers.decline(ctx, record)
@@ -266,12 +270,17 @@ class Ranked(Part):
             )
         return float(value)
 
+    def _drain_refusal(self, ctx: Context) -> Refused | None:
+        return ctx._drain_refusal(self._room_kind)
+
     def _declare_rematch(self) -> None:
         """Add the method. It exists only on request, because a game may have its own with this name."""
 
         @self.plugin.method(f"{self.name}.rematch", rate_hz=2)
         def rematch(ctx: Context, me: Object) -> None:
             self._refuse_second_search(ctx, me)
+            if refusal := self._drain_refusal(ctx):
+                raise refusal
             record = self._record(ctx, me.named)
             if record is None or record.offer is None:
                 raise Refused("no_rematch", "no rematch is on offer; search for a new match")

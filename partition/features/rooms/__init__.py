@@ -12,6 +12,7 @@ the same way. A plain room is the built-in kind without an object (`PLAIN` in
 * `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
 * `watches` decides who may watch an ordinary object, as a spectator of a room that shows it.
 * `downtime` measures an outage, and `outages` adds it to the `deadlines` of each room.
+* `pauses` holds matches still during maintenance, and `drains` keeps new ones from starting.
 
 `partition.features.sync` sends a room's state to its viewers. `partition.features.sessions.memberships` is
 the session's side of a membership.

@@ -50,8 +50,8 @@ class Deadlines:
         if self._plugins is self._dispatcher.plugins:
             return False
         self._plugins = self._dispatcher.plugins
-        kinds = (room.kind for room in self._plugins.rooms.values() if room.kind is not None)
-        self.kinds = {kind.name: kind for kind in kinds if kind.deadlines or _downtime_field(kind)}
+        kinds = (room.kind for room in self._plugins.rooms.values() if room.has_deadlines)
+        self.kinds = {kind.name: kind for kind in kinds if kind is not None}
         return True
 
     def partitions(self) -> list[int]:

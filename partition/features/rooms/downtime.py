@@ -5,6 +5,8 @@ periodically and with each log entry. Otherwise it deletes the record, so that i
 outage. A new primary adds the time elapsed since the record to the deadlines that had not yet passed, and to
 the rooms' timers. Many members will also have lost their connections, so it keeps extending the deadlines
 until they reconnect, up to RECONNECT_GRACE_S because some never do.
+
+Maintenance is an outage too. A crash cuts it in two, so that no second is added twice.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ class StoredTime(StoredRecord):
     outages: tuple[Outage, ...] | None = None
     """See `Outages`. None before FeatureLevel.RETRIES, when a primary may keep `at` current only while
     members are connected."""
+    paused_since: float | None = None
 
 
 class Downtime:
@@ -58,6 +61,8 @@ class Downtime:
         self._turn = core.turn
         self._oid = object_id(core.first_partition, TIME_LOCAL)
         self._rooms = core.rooms
+        self._stops = core.stops
+        self._pauses = core.pauses
         self._dispatcher = core.dispatcher
         self._deadlines = Deadlines(core)
         self._outages = Outages(core, self._deadlines)
@@ -106,9 +111,10 @@ class Downtime:
             else:
                 self._candidates.pop(oid, None)
         outages = self._outages.unfinished
-        if self._candidates or self._unchecked or outages or self._has_connections():
+        paused_since = self._outages.paused_since
+        if self._candidates or self._unchecked or outages or paused_since or self._has_connections():
             has_level = outages or self._dispatcher.level >= FeatureLevel.RETRIES
-            stored = StoredTime(self._turn.now, outages if has_level else None)
+            stored = StoredTime(self._turn.now, outages if has_level else None, paused_since)
             if stored != self._stored:
                 self._stored = stored
                 self._objects.put(self._oid, stored)
@@ -138,7 +144,8 @@ class Downtime:
         if self._waiting and now - self._polled_at >= POLL_INTERVAL_S:
             since, self._polled_at = self._polled_at, now
             self._waiting = {oid for oid in self._waiting if now < self._until and self._awaits_members(oid)}
-            self._delay(self._waiting, since)
+            # Maintenance already adds this time to the paused rooms.
+            self._delay({oid for oid in self._waiting if not self._pauses.is_object_paused(oid)}, since)
         if self._outages.unfinished:
             self._outages.run(has_time_left)
             self.record_time()
@@ -160,6 +167,17 @@ class Downtime:
         self._checked_at = self._turn.now
         self.record_time()
 
+    # --- maintenance ---
+
+    def begin_maintenance(self) -> None:
+        """Extend the deadlines of paused rooms from now on."""
+        self._outages.begin_pause()
+
+    def end_maintenance(self) -> None:
+        """Give all rooms the rest of the maintenance."""
+        self._outages.end_pause(self._turn.now)
+        self._outages.begin(())
+
     # --- after an outage ---
 
     def resume(self) -> None:
@@ -169,13 +187,16 @@ class Downtime:
         """
         stored, now = self._stored, self._turn.now
         if stored is None:
+            self._continue_maintenance()
             return
+        self._outages.unfinished = stored.outages or ()
+        self._outages.paused_since = stored.paused_since
         viewers = (viewer for room in self._occupied() for viewer in room.viewers.values())
         is_current = stored.outages is not None or any(
             viewer.lost or viewer.binding != NOT_CONNECTED for viewer in viewers
         )
         since = stored.at if is_current else now
-        self._add_outage(since, stored.outages)
+        self._add_outage(since, for_all=stored.outages is not None)
         if since != now:
             self._was_restart = abs(now - since) > RESTART_S
             self._waiting, self._until = {room.object for room in self._occupied()}, now + RECONNECT_GRACE_S
@@ -183,17 +204,23 @@ class Downtime:
 
     def skip_pause(self, since: float) -> None:
         """Extend the deadlines by a stop in a debugger, which has lasted until now."""
-        self._add_outage(since, () if self._dispatcher.level >= FeatureLevel.RETRIES else None)
+        self._add_outage(since, for_all=self._dispatcher.level >= FeatureLevel.RETRIES)
 
-    def _add_outage(self, since: float, earlier: tuple[Outage, ...] | None) -> None:
-        """Add an outage that ends now, after `earlier` ones. With None, only rooms with members get it."""
+    def _add_outage(self, since: float, *, for_all: bool) -> None:
+        """Add an outage that ends now, to all rooms or only to those with members."""
         now = self._polled_at = self._turn.now
-        if earlier is not None and abs(now - since) >= MIN_OUTAGE_S:
-            self._outages.begin([*earlier, (since, now)])
+        self._outages.end_pause(since)
+        if for_all and abs(now - since) >= MIN_OUTAGE_S:
+            self._outages.begin([(since, now)])
         else:
-            self._outages.begin(earlier or ())
+            self._outages.begin(())
             if since != now:
                 self._delay({room.object for room in self._occupied()}, since)
+        self._continue_maintenance()
+
+    def _continue_maintenance(self) -> None:
+        if self._stops.maintenance is not None:
+            self._outages.begin_pause()
 
     def gateway_connected(self, gateway: int) -> None:
         """Record that a gateway's clients are reachable again."""

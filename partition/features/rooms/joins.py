@@ -17,6 +17,7 @@ from connserver.protocol.private_rooms import is_locked_room
 from connserver.protocol.watch_rooms import is_watch_room
 from partition.declared.plugin_table import PLAIN, RoomKind, room_object_id
 from partition.features.dispatcher import GroupOutcomes
+from partition.features.rooms.drains import DRAINING, Drains
 from partition.features.rooms.members import CLOSED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
@@ -50,7 +51,9 @@ class Joins:
         shared: SharedState,
         rejections: Rejections,
         watches: Watches,
+        drains: Drains,
     ) -> None:
+        self._drains = drains
         self._rejections = rejections
         self._watches = watches
         self._rooms = rooms
@@ -205,6 +208,9 @@ class Joins:
 
     def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
         """Return why the room's rules reject this join, or None if `on_join` decides."""
+        is_new_match = join.search or (room is None and join.create)
+        if is_new_match and (draining := self._drains.refusal(kind.name)):
+            return draining
         if room is None:
             gone = ClientError("refused", f"there is no room {join.room}", code=CLOSED)
             return self._memory_refusal(kind, join) if join.create else gone
@@ -385,5 +391,5 @@ def _is_member(room: Room, join: Join) -> bool:
 
 
 def _is_final(room: Room | None, join: Join, error: ClientError) -> bool:
-    """Whether trying another room is pointless: the error is not a refusal, or even a new room refused."""
-    return error.error != "refused" or (room is None and join.create)
+    """Whether trying another room is pointless: all would answer the same, or even a new one refused."""
+    return error.error != "refused" or error.code == DRAINING or (room is None and join.create)

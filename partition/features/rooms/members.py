@@ -25,8 +25,10 @@ from partition.features.administration.objects import delete_object
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.attendance import Attendance
+from partition.features.rooms.drains import Drains
 from partition.features.rooms.hooks import RoomHooks
 from partition.features.rooms.overdue_work import OverdueWork
+from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
@@ -67,6 +69,8 @@ class Members:
         calls: Calls,
         inputs: InputRuns,
         turn: TurnBuilder,
+        pauses: Pauses,
+        drains: Drains,
         idle_s: float,
         secret: Callable[[], str],
     ) -> None:
@@ -77,7 +81,9 @@ class Members:
         self._calls = calls
         self._inputs = inputs
         self.attendance = Attendance(rooms)
-        self.seats = Seats(rooms, outcomes, router, turn)
+        self._pauses = pauses
+        self._drains = drains
+        self.seats = Seats(rooms, outcomes, router, turn, pauses)
         self.hooks = RoomHooks(rooms, self.seats, outcomes, router)
         self.overdue = OverdueWork(rooms, outcomes, router)
         self._turn = turn
@@ -333,6 +339,8 @@ class Members:
             self._rooms.write(room)
         if declared.wait_s is None or room.expected:
             return
+        if room.kind in self._drains.reasons or self._pauses.is_paused(room):
+            return
         lost = room.lost_users()
         count = len(room.users) - len(lost)
         if count != declared.max_members and not (count >= declared.min_members and now >= room.start_at):
@@ -342,6 +350,14 @@ class Members:
         for user in lost:
             self.remove_user(room, user)
         self._begin(room, kind)
+
+    def retry_starts(self) -> None:
+        """Look at the waiting rooms again, because maintenance or a drain has ended."""
+        for room in self._rooms.with_objects():
+            if room.users and not room.started:
+                heappush(self._starting, (self._turn.now, room.name))
+                self.seats.report(room.name, room.search)
+                self._turn.end_if_large()
 
     def _start(self, effect: RoomStart, caller: Caller, request: PendingRequest | None) -> None:
         """Start or restart a room at the request of one of its methods."""

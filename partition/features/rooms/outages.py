@@ -3,6 +3,9 @@
 An outage stays stored until all rooms have it, and each room stores the last one that it has. A room
 therefore gets each outage once, through further crashes and splits. That happens in a time slice, but at the
 latest before a handler runs in its partition, or a join or other operation reaches it.
+
+Maintenance is an outage that is still growing. A room stores how much of it has been accounted for, and gets
+the rest if it is paused. Only an operation can pause or unpause it, so that holds for the whole rest.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ Outage: TypeAlias = tuple[float, float]
 
 IMMEDIATE_PARTITIONS: Final = 200
 """The empty rooms of up to this many partitions are extended at once."""
+RUNNING_WRITE_S: Final = 10.0
+"""How often a room that runs during maintenance stores that. A failover can extend it by this much."""
 
 
 class Outages:
@@ -33,18 +38,54 @@ class Outages:
         self._entering = core.executor.entering
         self._turn = core.turn
         self._deadlines = deadlines
+        self._pauses = core.pauses
+        self._rooms.latest_outage = self._latest
+        self.paused_since: float | None = None
+        """The start of the outage that is still growing."""
         self.unfinished: tuple[Outage, ...] = ()
         self._partitions: list[int] = []
         """The partitions whose empty rooms have yet to be extended."""
+
+    def _all(self, until: float) -> tuple[Outage, ...]:
+        if self.paused_since is None:
+            return self.unfinished
+        return *self.unfinished, (self.paused_since, until)
+
+    def _latest(self) -> Outage | None:
+        return next(reversed(self._all(self._turn.now)), None)
+
+    def begin_pause(self) -> None:
+        """Start an outage that grows."""
+        self.paused_since = self._turn.now
+        self._update_listeners()
+
+    def end_pause(self, until: float) -> None:
+        """Stop the growing outage, if there is one. `begin` then adds it to the empty rooms."""
+        if self.paused_since is None:
+            return
+        for room in self._rooms.all():
+            if room.kind in self._deadlines.kinds:
+                self._catch_up(room.object, until)
+                self._rooms.write(room)
+                self._make_progress()
+        if until > self.paused_since:
+            self.unfinished = self._all(until)
+        self.paused_since = None
+        self._update_listeners()
+
+    def _update_listeners(self) -> None:
+        self._router.observe(None)
+        self._entering.disconnect(self._before_use)
+        if self.unfinished or self.paused_since is not None:
+            self._router.observe(self._before_operation)
+            self._entering.connect(self._before_use)
 
     def begin(self, outages: Iterable[Outage]) -> None:
         """Add outages, and extend the rooms that cannot wait."""
         self.unfinished += tuple(outages)
         if not self.unfinished:
             return
-        self._rooms.outage = self.unfinished[-1]
-        self._router.observe(self._before_operation)
-        self._entering.connect(self._before_use)
+        self._update_listeners()
         self._partitions = self._deadlines.partitions()
         for oid in sorted(room.object for room in self._rooms.all() if room.kind in self._deadlines.kinds):
             self._step(oid)
@@ -58,12 +99,14 @@ class Outages:
                 if self._deadlines.is_pending(oid, since):
                     self._step(oid)
         if not self._partitions:
-            self.unfinished, self._rooms.outage = (), None
-            self._router.observe(None)
-            self._entering.disconnect(self._before_use)
+            self.unfinished = ()
+            self._update_listeners()
 
     def _step(self, oid: int) -> None:
-        self._catch_up(oid)
+        self._catch_up(oid, self._turn.now)
+        self._make_progress()
+
+    def _make_progress(self) -> None:
         self._objects.on_progress()
         self._turn.end_if_large()
 
@@ -73,12 +116,28 @@ class Outages:
 
     def _before_use(self, partition: int) -> None:
         for oid in self._deadlines.rooms_in(partition):
-            self._catch_up(oid)
+            self._catch_up(oid, self._turn.now)
 
-    def _catch_up(self, oid: int) -> None:
-        room, outages = self._rooms.of_object(oid), self.unfinished
-        if room is not None and room.outage != outages[-1]:
-            last, room.outage = room.outage, outages[-1]
-            self._rooms.write(room)
-            for since, until in outages[outages.index(last) + 1 if last in outages else 0 :]:
+    def _catch_up(self, oid: int, now: float) -> None:
+        room = self._rooms.of_object(oid)
+        outages = self._all(now)
+        if room is None or room.outage == outages[-1]:
+            return
+        missing = _after(room.outage, outages)
+        room.outage = outages[-1]
+        if self.paused_since is not None and not self._pauses.is_paused(room):
+            since, _ = missing.pop()
+            if not missing and since // RUNNING_WRITE_S == now // RUNNING_WRITE_S:
+                return  # or each of its ticks would need a log entry
+        self._rooms.write(room)
+        for since, until in missing:
+            if until != since:
                 self._deadlines.extend(oid, since, until - since)
+
+
+def _after(last: Outage | None, outages: tuple[Outage, ...]) -> list[Outage]:
+    """Return what a room lacks that has all outages up to `last`, which may have grown since."""
+    for index, (since, until) in enumerate(outages):
+        if last is not None and last[0] == since:
+            return [(last[1], until), *outages[index + 1 :]]
+    return list(outages)

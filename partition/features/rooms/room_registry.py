@@ -14,6 +14,7 @@ on demand or in a scan.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 from heapq import heappop, heappush
 from math import inf
 
@@ -56,6 +57,8 @@ class RoomRegistry:
     def __init__(self, objects: SystemObjects, scans: Scans, stops: Stops) -> None:
         self.woken: Signal[[Room]] = Signal()
         """A room has been read from its record, or is no longer set aside."""
+        self.viewers_changed: Signal[[Room]] = Signal()
+        """A session has joined, resumed or left."""
         self._objects = objects
         self._scans = scans
         self._stops = stops
@@ -84,8 +87,8 @@ class RoomRegistry:
         """Rooms with volatile values to publish."""
         self.moved_views: dict[str, Room] = {}
         """Rooms in which views have changed since fast fields were sent."""
-        self.outage: tuple[float, float] | None = None
-        """The latest outage while some rooms still lack it. New rooms must not get it."""
+        self.latest_outage: Callable[[], tuple[float, float] | None] = lambda: None
+        """Returns the latest outage while some rooms still lack it. New rooms must not get it."""
 
     def __len__(self) -> int:
         return self._objects.count(StoredRoom)
@@ -257,7 +260,8 @@ class RoomRegistry:
         room.watched = watched_id(name)
         self._rooms[name] = room
         if kind:
-            self._by_object[object_], room.outage = name, self.outage
+            self._by_object[object_] = name
+            room.outage = self.latest_outage()
         self._mark_empty(room)
         return room
 
@@ -341,6 +345,7 @@ class RoomRegistry:
             room.empty_since = 0.0
             self._empty[room.kind].pop(room.name, None)
             self.write(room)
+        self.viewers_changed.emit(room)
         return viewer
 
     def remove(self, room: Room, viewer: Viewer) -> None:
@@ -353,6 +358,7 @@ class RoomRegistry:
         if not room.viewers:
             self._mark_empty(room)
             self._end_watch(room)
+        self.viewers_changed.emit(room)
 
     def _end_watch(self, room: Room) -> None:
         if room.watched:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from partition.declared.plugin_table import PLAIN, RoomKind
 from partition.features.dispatcher import GroupOutcomes
+from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.call_routing import CallRouter
@@ -21,8 +22,14 @@ class Seats:
     """The seats in the rooms of a group."""
 
     def __init__(
-        self, rooms: RoomRegistry, outcomes: GroupOutcomes, router: CallRouter, turn: TurnBuilder
+        self,
+        rooms: RoomRegistry,
+        outcomes: GroupOutcomes,
+        router: CallRouter,
+        turn: TurnBuilder,
+        pauses: Pauses,
     ) -> None:
+        self._pauses = pauses
         self._rooms = rooms
         self._outcomes = outcomes
         self._router = router
@@ -41,7 +48,9 @@ class Seats:
 
     def taken(self, room: Room) -> int:
         """Return how many seats are unavailable to a new user."""
-        present = len(room.users) - (0 if room.started else len(room.lost_users()))
+        present = len(room.users)
+        if not room.started and not self._pauses.is_paused(room):
+            present -= len(room.lost_users())
         return present + len(self.expected(room))
 
     def report(self, name: str, search: int, *, answered: bool = False) -> None:

@@ -33,6 +33,8 @@ class RoomServices:
             calls=core.calls,
             inputs=inputs,
             turn=turn,
+            pauses=core.pauses,
+            drains=core.drains,
             idle_s=idle_s,
             secret=secret,
         )
@@ -40,6 +42,8 @@ class RoomServices:
         self.search = RoomSearch(core.objects, core.dispatcher, router)
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
         self.watches = Watches(core, self.members, shared)
-        self.joins = Joins(rooms, self.members, outcomes, router, shared, core.rejections, self.watches)
+        self.joins = Joins(
+            rooms, self.members, outcomes, router, shared, core.rejections, self.watches, core.drains
+        )
         self.resumes = Resumes(rooms, self.members, shared, router, turn, self.watches)
         self.downtime = Downtime(core)

@@ -58,6 +58,7 @@ class PeriodicTasks:
         self,
         rooms: RoomRegistry,
         is_over: Callable[[Room], bool],
+        is_paused: Callable[[Room], bool],
         inputs: InputRuns,
         updates: TickUpdates,
         outcomes: GroupOutcomes,
@@ -66,6 +67,7 @@ class PeriodicTasks:
     ) -> None:
         self._rooms = rooms
         self._is_over = is_over
+        self._is_paused = is_paused
         self._retries = outcomes.executor.retries
         self._inputs = inputs
         self._updates = updates
@@ -133,6 +135,8 @@ class PeriodicTasks:
             target.key = key_of("every", name, *where, method.plugin, method.version)
         key, target.ran_at = target.key, now
         may_run, has_run = guard.allows(key, name, method.plugin, method.version), False
+        if room is not None and self._is_paused(room):
+            may_run = False
         if room is not None and room.jitter_buffers:
             self._inputs.release(room)
         if room is not None and room.inputs is not None:

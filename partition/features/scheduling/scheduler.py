@@ -8,6 +8,7 @@ from partition.features.http.answers import HttpAnswers
 from partition.features.inputs.runs import InputRuns
 from partition.features.ledger.replay import Replayer
 from partition.features.rooms.services import RoomServices
+from partition.features.scheduling.gate_polls import GatePolls
 from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.features.scheduling.periodic_tasks import PeriodicTasks
 from partition.features.scheduling.rewrites import Rewrites
@@ -45,15 +46,24 @@ class Scheduler:
             core.number, core.objects, core.calls, outcomes, router, turn, core.host.unarchived_bytes
         )
         self.periodic_tasks = PeriodicTasks(
-            core.rooms, rooms.members.is_over, inputs, sync.tick_updates, outcomes, router, turn
+            core.rooms,
+            rooms.members.is_over,
+            core.pauses.is_paused,
+            inputs,
+            sync.tick_updates,
+            outcomes,
+            router,
+            turn,
         )
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
         self.rewrites = Rewrites(core)
         expiry = Expiry(rooms.members, sessions.terminator, router, turn)
+        self.gate_polls = GatePolls(core, sessions.gate, rooms)
         self.ticks = core.ticks
         self.ticks.schedule(
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
+                self.gate_polls,
                 replayer,
                 core.executor,
                 core.timer_runs,
@@ -85,6 +95,7 @@ class Scheduler:
             slow=(
                 rooms.downtime,
                 rooms.watches,
+                self.gate_polls,
                 sessions.gate,
                 waiting_logins,
                 expiry,

@@ -126,7 +126,7 @@ class ClientCalls:
             return
         try:
             if core.dispatcher.plugins.gates:
-                self._services.sessions.gate.check_call(session, msg)
+                self._services.sessions.gate.check_call(session, msg, message)
             self._run(session, request, message)
         except ClientError as error:
             core.reply_sender.reply(request, {}, error, durable=False)

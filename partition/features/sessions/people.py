@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from connserver.errors import Refused
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from partition.context.views import Smoothing
+from partition.features.core import Core
 from partition.features.rooms.attendance import Attendance
-from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.session import NO_ROLES
-from partition.features.sessions.session_registry import SessionRegistry
 from partition.features.sync.rewind import rewound
 from partition.messages.callers import Caller
 
@@ -24,9 +24,11 @@ from partition.messages.callers import Caller
 class People:
     """Implements these queries for a group's dispatcher."""
 
-    def __init__(self, sessions: SessionRegistry, rooms: RoomRegistry, attendance: Attendance) -> None:
-        self._rooms = rooms
-        self._sessions = sessions
+    def __init__(self, core: Core, attendance: Attendance) -> None:
+        self._rooms = core.rooms
+        self._sessions = core.sessions
+        self._pauses = core.pauses
+        self._drains = core.drains
         self._attendance = attendance
         self._request_address = ""
         self._request_claims: Message | None = None
@@ -53,6 +55,14 @@ class People:
     def spectators(self, room: str) -> list[Member]:
         """Return a room's spectators sorted by name."""
         return self._attendance.spectators(room)
+
+    def is_paused(self, room: int) -> bool:
+        """Whether maintenance has paused the room with this object."""
+        return self._pauses.is_object_paused(room)
+
+    def drain_refusal(self, kind: str) -> Refused | None:
+        """Why no match of this kind may start."""
+        return self._drains.refusal(kind)
 
     def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
         """Copies of the entries of a room's fast field, as its clients drew them at a time."""

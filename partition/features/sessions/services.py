@@ -44,10 +44,10 @@ class SessionServices:
         profiles = Profiles(sessions, outcomes, router, core.user_hooks)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router, left_reason)
         self.presence = Presence(sessions, memberships, outcomes, router, turn, core.user_hooks)
-        self.terminator = SessionTerminator(
-            sessions, memberships, self.presence, outcomes, self.roles, core.router
-        )
         self.gate = Gate(core, people, self.presence)
+        self.terminator = SessionTerminator(
+            sessions, memberships, self.presence, outcomes, self.roles, core.router, self.gate.keeps_out
+        )
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
             objects=core.objects,

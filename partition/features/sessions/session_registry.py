@@ -139,8 +139,12 @@ class SessionRegistry:
     def expired(self, now: float) -> list[Session]:
         """The sessions whose resume window has passed, or whose last login is too old."""
         timed_out = {oid: session for oid, session in self._disconnected.items() if session.expires <= now}
-        too_old = takewhile(lambda other: other.logged_in + self._max_age_s <= now, self._by_login.values())
+        too_old = takewhile(self.is_too_old, self._by_login.values())
         return list({**timed_out, **{session.oid: session for session in too_old}}.values())
+
+    def is_too_old(self, session: Session) -> bool:
+        """Whether a session's last login has expired."""
+        return session.logged_in + self._max_age_s <= self.turn.now
 
     def describe(self, session: Session) -> Message:
         """Return the fields of the reply to a login or resume."""
@@ -296,6 +300,7 @@ class SessionRegistry:
         """Unbind a session from its closed connection, and start its resume window."""
         self._unbind(session)
         session.expires = self.turn.now + self._window_s
+        self._disconnected.pop(session.oid, None)  # they are ordered by their expiry
         self._disconnected[session.oid] = session
         self._write(session)
 

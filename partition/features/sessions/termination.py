@@ -5,6 +5,7 @@ Invariant: a session that ends leaves its rooms, and its connection is closed wi
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from connserver.cluster.messages import OutputKind
@@ -38,7 +39,9 @@ class SessionTerminator:
         outcomes: GroupOutcomes,
         roles: UserRoles,
         router: CallRouter,
+        is_kept_out: Callable[[Session, CrashGuard], bool],
     ) -> None:
+        self._is_kept_out = is_kept_out
         self._sessions = sessions
         self._memberships = memberships
         self._presence = presence
@@ -53,6 +56,9 @@ class SessionTerminator:
         for session in self._sessions.expired(turn.now):
             if turn.size > max_size:
                 return False
+            if not self._sessions.is_too_old(session) and self._is_kept_out(session, guard):
+                self._sessions.disconnect(session)  # which starts another resume window
+                continue
             if session.binding is not None:
                 close(turn, *session.binding, CloseCode.SESSION_EXPIRED, "the login has expired")
                 self._sessions.disconnect(session)

@@ -267,7 +267,7 @@ class Instances:
         if kept_s < inf:
             used_at = min(stored.used_until or now, now) if is_loading else now
             instances = self.expiring.setdefault(kept_s, OrderedDict())
-            instances[stored.zone] = used_at + self._stops.seconds_since(used_at)
+            instances[stored.zone] = used_at
             instances.move_to_end(stored.zone)
             # A primary of the previous release would admit players without updating the time.
             if stored.used_until or self._dispatcher.level >= FeatureLevel.UPDATES:
@@ -287,7 +287,7 @@ class Instances:
         now = self._turn.now
         for kept_s, instances in self.expiring.items():
             for name, occupied_at in instances.items():
-                if now - occupied_at < kept_s:
+                if now - occupied_at - self._stops.seconds_since(occupied_at) < kept_s:
                     break
                 zone, stored = self._zones.loaded.get(name), self._read(name)
                 # A transaction that has borrowed the state may be giving it an owner.

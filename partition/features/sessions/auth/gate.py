@@ -1,7 +1,7 @@
 """Runs the plugins' gates before logins, resumes and calls, and repeatedly for connected sessions.
 
 Inputs bypass the session's group, so only a disconnect stops them. A gate can depend on anything, even the
-time, so sessions are polled. Nothing here is stored.
+time, so sessions are polled. Nothing here is stored. `gate_polls` decides what counts as maintenance.
 
 Invariant: a gate that fails lets nothing new in, but costs nobody a session or a payment.
 """
@@ -16,6 +16,7 @@ from connserver.errors import ClientError
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
+from connserver.protocol.names import composed
 from connserver.protocol.records import replace
 from partition.features.core import Core
 from partition.features.sessions.people import People
@@ -33,6 +34,8 @@ from partition.objects.transaction import Blocked
 
 LOGIN: Final = "login"
 """The `method` that asks whether a client may be connected at all."""
+MAINTENANCE: Final = "maintenance"
+"""The code with which a gate closes the game."""
 UNGATED: Final = frozenset(
     {"hello", "ping", "time", "methods", "login", "session.resume", "logout", "room.leave"}
 )
@@ -74,6 +77,23 @@ def restoring() -> TurnedAway:
     return TurnedAway("unavailable", reason, code="restoring", retry_after_ms=1_000)
 
 
+def _retry_range_ms(refusal: ClientError) -> range | None:
+    """Return the delays that a client can be told to wait, or None if the refusal is final."""
+    delay_ms = refusal.retry_after_ms
+    if delay_ms is None and (refusal.code == MAINTENANCE or isinstance(refusal, Blocked)):
+        delay_ms = DEFAULT_RETRY_MS
+    if delay_ms is None:
+        return None
+    delay_ms = min(max(delay_ms, MIN_RETRY_MS), MAX_RETRY_MS)
+    return range(delay_ms, delay_ms + min(delay_ms, DEFAULT_RETRY_MS))
+
+
+def longest_retry_s(refusal: ClientError) -> float:
+    """Return how long a client can be told to wait after this refusal."""
+    delays_ms = _retry_range_ms(refusal)
+    return delays_ms.stop / 1000 if delays_ms else 0.0
+
+
 class Gate:
     """Asks the gates of all plugins. The first objection counts."""
 
@@ -83,12 +103,17 @@ class Gate:
         self._sessions = core.sessions
         self._turn = core.turn
         self._ledger = core.ledger
+        self._stops = core.stops
         self._people = people
         self._presence = presence
         self._unchecked: list[Session] = []
         self._allowance = 0
         """How many of these may be checked before the next interval."""
         self._interval_began = -inf
+        self._is_closing = False
+        """Whether this is the first pass since the gate has closed for maintenance."""
+        self._urgent: dict[int, Session] = {}
+        """Sessions whose call maintenance has refused. Their matches run until they are disconnected."""
         self._timeouts: dict[Method, tuple[int, float]] = {}
         """By gate: its consecutive timeouts, and the time of the last."""
 
@@ -99,13 +124,16 @@ class Gate:
 
     # --- requests, which may get RequestMustWait ---
 
-    def check_call(self, session: Session, name: str) -> None:
+    def check_call(self, session: Session, name: str, message: Message) -> None:
         """Raise ClientError unless a session may call a built-in method or a plugin's."""
         method = self._dispatcher.plugins.methods.get(name)
-        is_gated = name not in UNGATED and (method is None or method.is_gated)
-        if is_gated and (
-            error := self._ask(name, caller_of_session(session), session.address, session.claims)
-        ):
+        if name in UNGATED or (method is not None and not method.is_gated):
+            return
+        room = message.get("room") if name == "room.join" else None
+        kind = composed(room).partition(":")[0] if isinstance(room, str) else ""
+        if error := self._ask(name, caller_of_session(session), session.address, session.claims, kind):
+            if self._stops.is_closed:
+                self._urgent[session.oid] = session
             raise error
 
     def check_http(self, method: Method, caller: Caller, address: str, claims: Message) -> None:
@@ -132,54 +160,91 @@ class Gate:
         """With `retries`, a temporary refusal is `unavailable`, after which even a library that knows no
         gates keeps its session. Such a library adds no jitter to the delay, so that is done here.
         """
-        delay_ms = refusal.retry_after_ms
-        if delay_ms is None and (refusal.code == "maintenance" or isinstance(refusal, Blocked)):
-            delay_ms = DEFAULT_RETRY_MS
-        if delay_ms is not None:
-            delay_ms = min(max(delay_ms, MIN_RETRY_MS), MAX_RETRY_MS)
-            delay_ms += self._dispatcher.random.randrange(min(delay_ms, DEFAULT_RETRY_MS))
+        delays_ms = _retry_range_ms(refusal)
+        delay_ms = self._dispatcher.random.choice(delays_ms) if delays_ms else None
         error = "unavailable" if retries and delay_ms else "refused"
         code = refusal.code or refusal.error
         return TurnedAway(
             error, refusal.reason, code=code, retry_after_ms=delay_ms, incident=refusal.incident
         )
 
-    def _ask(self, name: str, caller: Caller, address: str, claims: Message) -> ClientError | None:
+    def _ask(
+        self, name: str, caller: Caller, address: str, claims: Message, room: str = ""
+    ) -> ClientError | None:
         for gate in self._dispatcher.plugins.gates:
-            timeouts, last_at = self._timeouts.get(gate, (0, 0.0))
-            if timeouts >= MAX_TIMEOUTS and 0 <= self._turn.now - last_at < SUSPEND_S:
-                return GateFailed(None)
-            # Without the session, a gate sees the same before and after the login.
-            invocation = Invocation(CHECK, gate, None, replace(caller, session=0), None, (name,))
-            invocation.partition = partition_of(caller.user)
-            with self._people.request_from(address, claims):
-                outcome = self._executor.execute_now(invocation)
-            error = outcome.error
-            if error is not None and outcome.failed and error.error == "timeout":
-                self._timeouts[gate] = timeouts + 1, self._turn.now
-            elif timeouts:
-                del self._timeouts[gate]
-            if error is not None:
-                return GateFailed(error.incident) if outcome.failed else error
+            if (error := self.ask_one(gate, name, room, caller, address, claims)) is not None:
+                return error
         return None
+
+    def ask_one(
+        self, gate: Method, name: str, room: str, caller: Caller, address: str, claims: Message
+    ) -> ClientError | None:
+        """Return one gate's objection to a method. `room` is the kind that is joined or started."""
+        timeouts, last_at = self._timeouts.get(gate, (0, 0.0))
+        if timeouts >= MAX_TIMEOUTS and 0 <= self._turn.now - last_at < SUSPEND_S:
+            return GateFailed(None)
+        # Without the session, a gate sees the same before and after the login.
+        invocation = Invocation(CHECK, gate, None, replace(caller, session=0), None, (name, room))
+        invocation.partition = partition_of(caller.user)
+        with self._people.request_from(address, claims):
+            outcome = self._executor.execute_now(invocation)
+        error = outcome.error
+        if error is not None and outcome.failed and error.error == "timeout":
+            self._timeouts[gate] = timeouts + 1, self._turn.now
+        elif timeouts:
+            del self._timeouts[gate]
+        if error is not None and outcome.failed:
+            return GateFailed(error.incident)
+        return error
 
     # --- connected sessions ---
 
     def next_due(self) -> float:
-        """Never: a worker ticks once a second anyway, and a `TestWorld` must be able to skip idle days."""
+        """Usually never: a worker ticks once a second anyway, and a `TestWorld` must skip idle days."""
+        if self._is_closing and self._unchecked:
+            return self._interval_began + RECHECK_S
         return inf
+
+    def recheck_all(self) -> None:
+        """Start a new pass over the sessions, because the gate has closed."""
+        self._unchecked = self._sessions.all()
+        self._interval_began = 0.0
+        self._is_closing = True
+
+    def keeps_out(self, session: Session, guard: CrashGuard) -> bool:
+        """Whether maintenance may be the reason why a disconnected session has not resumed."""
+        if self._stops.maintenance is None:
+            return False
+        if not self._stops.is_closed or not session.has_address or not self._may_ask(guard):
+            return True
+        try:
+            return self._ask(LOGIN, caller_of_session(session), session.address, session.claims) is not None
+        except RequestMustWait:
+            return True
+
+    def _may_ask(self, guard: CrashGuard) -> bool:
+        """Enter the crash guard for timed work, and return whether there are gates that may run."""
+        if not (gates := self._dispatcher.plugins.gates):
+            return False
+        key = key_of("gate", *(f"{gate.name} {gate.version}" for gate in gates))
+        return guarded(guard, key, gates[0].name, gates[0].plugin, gates[0].version) is None
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Check the next sessions, and disconnect those that could not log in now."""
-        if not (gates := self._dispatcher.plugins.gates):
+        if not self._dispatcher.plugins.gates:
+            self._is_closing = False
             return
         if not 0 <= self._turn.now - self._interval_began < RECHECK_S:
-            self._interval_began, self._allowance = self._turn.now, RECHECK_SESSIONS
-            self._unchecked = self._unchecked or self._sessions.all()
-        if not (self._unchecked and self._allowance):
-            return
-        key = key_of("gate", *(f"{gate.name} {gate.version}" for gate in gates))
-        if guarded(guard, key, gates[0].name, gates[0].plugin, gates[0].version):
+            self._interval_began = self._turn.now
+            self._allowance = RECHECK_SESSIONS
+            if not self._unchecked:
+                self._unchecked = self._sessions.all()
+                self._is_closing = False
+        if self._urgent:
+            self._unchecked += self._urgent.values()
+            self._allowance += len(self._urgent)
+            self._urgent.clear()
+        if not (self._unchecked and self._allowance and self._may_ask(guard)):
             return
         while self._unchecked and self._allowance and has_time_left():
             session = self._unchecked.pop()

@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from connserver import Context, Object, Plugin, RoomObject
+from connserver import Context, Object, Plugin, Refused, RoomObject
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Accounts
 from connserver.protocol.ids import object_id
@@ -88,6 +88,24 @@ def idle(world, seconds):
 
 def record_of(group):
     return group.system_objects.get(object_id(group.first_partition, STOPS_LOCAL), StoredStops)
+
+
+def test_maintenance_expires_nothing_and_a_stop_in_it_counts_once():
+    door = Plugin("door", "1.0")
+
+    @door.gate
+    def shut(ctx: Context) -> None:
+        raise Refused("maintenance")
+
+    world = assembled_world([game()])
+    visit(world)
+    kept_after(world, 4)
+    world.use([game(), door])
+    assert kept_after(world, 20) == ALL
+    world.restart(5 * DAY_S)
+    world.use([game()])
+    skip_time(world, 80)
+    assert_days_left(world, KEPT_DAYS - 4)
 
 
 @pytest.fixture
