@@ -10,7 +10,8 @@ from connserver.protocol.watch_rooms import room_id
 from partition.messages import operations as op
 from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
-from partition.messages.ledger_operations import PlaceEntry
+from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
+from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
 
 
 def receiver_of(operation: op.Operation) -> int | None:
@@ -78,6 +79,10 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.first
         case op.Undone() | op.EventsErased():
             return operation.record
+        case ApplyEntry() | EntryStatus() | AskReplay() | ReplayEnded():
+            return None
+        case SearchPartitions() | Matches() | CursorKeyWanted() | CursorKey():
+            return None
         case _:
             assert isinstance(operation, op.EventsDropped | op.Wake), operation
             return None

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from connserver import telemetry
 from connserver.errors import ClientError
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import partition_of
@@ -31,6 +32,8 @@ from partition.kernel.handlers.policies import CHECK
 from partition.kernel.suspects import key_of
 from partition.messages.callers import Caller
 from partition.objects.transaction import Blocked
+
+log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1 / 60, burst=1)
 
 LOGIN: Final = "login"
 """The `method` that asks whether a client may be connected at all."""
@@ -262,6 +265,9 @@ class Gate:
             self._allowance //= 16  # failures are expensive, but one must not hold up the other sessions
         elif error is not None:
             assert session.binding is not None
+            if error.code == MAINTENANCE and not self._stops.is_closed:
+                remedy = "matches do not pause; let the gate check for maintenance before anything else"
+                log.warning("gate.partial_maintenance", remedy=remedy)
             fields = self._turned_away(error, retries=True).fields()
             event = {name: value for name, value in fields.items() if name not in ("status", "error", "gate")}
             self._sessions.send(session, {"msg": "session.refused", **event})

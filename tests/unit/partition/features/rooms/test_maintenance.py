@@ -1,6 +1,8 @@
 """Maintenance costs players no more than a stop, nobody can cause it alone, and a game can drain first."""
 
 from functools import cache
+from typing import get_args
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -10,6 +12,8 @@ from connserver.errors import ClientError
 from connserver.parts import Chat, Invitations, Ranked, RankedMatch, Rounds
 from connserver.testing import TestWorld
 from partition.features.sessions.auth import gate
+from partition.messages import receivers
+from partition.messages.decoding import Known
 from partition.versions.dry_load import needed_features
 
 TURN_S = 40
@@ -285,6 +289,13 @@ def test_a_gate_that_needs_a_real_player_causes_no_incident():
     world = TestWorld([door])
     world.advance(3)
     assert not world.incidents
+
+
+def test_any_operation_can_arrive_while_deadlines_are_extended(monkeypatch):
+    monkeypatch.setattr(receivers, "named_id", MagicMock())
+    monkeypatch.setattr(receivers, "object_id", MagicMock())
+    for operation in get_args(Known):
+        receivers.receiver_of(MagicMock(spec=operation))
 
 
 # --- staff ---
