@@ -12,6 +12,7 @@ from connserver.admin.plugins import change
 from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.ledger.merging import Merge
+from partition.features.rooms.pauses import Pauses
 from partition.features.scheduling.rewrites import Rewrites
 from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
@@ -61,6 +62,7 @@ MUTATIONS = {
     "unreadable_object_stops_worker": Mutation(
         (PluginTable, "refuse_unreadable", _refuse_all_unreadable), "ended with status 1"
     ),
+    "matches_not_paused": Mutation((Pauses, "is_paused", lambda *_: False), "a clock runs"),
     "canary_not_announced": Mutation((change, "_announce", lambda *_: None), "PluginLoadError"),
     "results_matched_by_shape": Mutation(
         (WorkScan, "_problems_of_results", _try_every_then), "a declared update is refused"

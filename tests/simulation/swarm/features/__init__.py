@@ -8,6 +8,7 @@ from tests.simulation.swarm.features.faults import Disks, Network, Nodes
 from tests.simulation.swarm.features.guilds import Guilds
 from tests.simulation.swarm.features.handlers import Handlers
 from tests.simulation.swarm.features.live import Live
+from tests.simulation.swarm.features.maintenance import Maintenance
 from tests.simulation.swarm.features.operations import Operations
 from tests.simulation.swarm.features.orders import Orders
 from tests.simulation.swarm.features.payments import Payments
@@ -31,6 +32,7 @@ FEATURES = (
     Promises,
     Payments,
     Live,
+    Maintenance,
     Realm,
     Operations,
     Updates,

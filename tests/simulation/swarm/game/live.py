@@ -9,6 +9,7 @@ from .ledger import Item, Player, new_item, plugin, stamp, verify_item
 class Live(GameState):
     gold: int = shared(0)
     is_closed: bool = shared(False)
+    is_draining: bool = False
     trophy: Item = shared(new_item())
 
     @method("live.bet")

@@ -1,5 +1,18 @@
 """The swarm's game. Each module has the handlers for the feature of the same name in `../features`."""
 # ruff: noqa: F401
 
-from . import community, guilds, live, migrations, payments, promises, realm, rooms, trades, updates, villages
+from . import (
+    community,
+    guilds,
+    live,
+    maintenance,
+    migrations,
+    payments,
+    promises,
+    realm,
+    rooms,
+    trades,
+    updates,
+    villages,
+)
 from .ledger import plugin
