@@ -588,7 +588,7 @@ class Plugin:
         The signature is `def gate(ctx: Context)`, optionally with `method: str`. It decides from `ctx.roles`,
         `ctx.build` and the game's state, raises `Refused`, and must not change or send anything. Connected
         clients that could no longer log in are disconnected. Operators' commands and payments always pass.
-        See [The gate](gate.md).
+        The code `maintenance` pauses matches, and `draining` lets them finish. See [The gate](gate.md).
         """
         self.gates.append(self._hook(function))
         return function
