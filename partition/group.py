@@ -347,6 +347,8 @@ class Group:
         if self.dispatcher.level < FeatureLevel.INPUTS <= level:
             self.sync.shared.inputs_enabled(self.plugins)
         extends_instances = any(self.dispatcher.level < each <= level for each in RECORD_LEVELS)
+        if self.dispatcher.level < FeatureLevel.RESTORES <= level:
+            self.dispatcher.schedule.restart()  # so that `Invitations` protects its older rooms now
         self.dispatcher.level = level
         if extends_instances:
             with self.event():

@@ -1,7 +1,7 @@
 """`Invitations`: private rooms, which players enter with a code and an optional password.
 
-Each code is an object that holds the name of its room. That name is long and random, and with a password,
-the room also checks who joins. A code is deleted some time after its room has ended.
+Each code is an object that holds the name of its room. Entering it makes the player a guest, which the room
+checks at the join. A code is deleted some time after its room has ended.
 
 Invariant: a password never reaches a log, a backup or another partition. The process that receives it
 hashes it.
@@ -28,7 +28,7 @@ from connserver.parts.passwords import (
 )
 from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
-from connserver.protocol.private_rooms import LOCKED_PREFIX, PRIVATE_PREFIX, is_locked_room
+from connserver.protocol.private_rooms import LOCKED_PREFIX, PRIVATE_PREFIX, Privacy, initial_privacy
 
 ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 """The characters of a code. It omits 0, O, 1 and I, which are easily confused."""
@@ -79,9 +79,9 @@ class Invitations(Part):
       passwords.
 
     Case, spaces and dashes in a code are ignored. Matchmaking, searches and `RoomList` omit these rooms, and
-    one with a password admits only after `enter` or `ctx.room().invite`. Guessing is rate-limited to one
-    code every two seconds per player; with a thousand open rooms, a hit takes about a million attempts.
-    The stored kind is `NAME-code`.
+    they [admit a client](rooms.md#invitations) after `enter` or `ctx.room().invite`. Guessing is
+    rate-limited to one code every two seconds per player; with a thousand open rooms, a hit takes about a
+    million attempts. The stored kind is `NAME-code`.
     """
 
     @part.kind("code", undo="skip")
@@ -92,6 +92,7 @@ class Invitations(Part):
         self._room_kind = room
         super().__init__(plugin, name)
         restart_lost_timers(plugin, name, self._Code, self._schedule_check)
+        plugin.every(hz=1 / CHECK_INTERVAL_S, kind=self._Code)(self._protect_older_room)
 
     # --- opening a room ---
 
@@ -188,7 +189,7 @@ class Invitations(Part):
         if me.proof and not proof:
             raise Refused("password", "this room has a password")
         refusal = me.refusal(proof, ctx.now) if me.proof else None
-        return {"room": me.room} if refusal is None else refusal
+        return {"room": me.room, "has_password": bool(me.proof)} if refusal is None else refusal
 
     @part.internal("knocked")
     def _on_verified(self, ctx: Context, me: Object, result: Result, invitation: str) -> Reply | Result:
@@ -200,14 +201,21 @@ class Invitations(Part):
         raise_if_wrong(answer, "room", "the password is wrong")
         room = answer["room"]
         target = self._room_object(ctx, room)
-        if is_locked_room(room):
+        if ctx.level >= FeatureLevel.RESTORES or initial_privacy(room):
             return ctx.call(
-                target, self._invite, user=me.ref, then=self._on_room_probed, invitation=invitation, room=room
+                target,
+                self._invite,
+                user=me.ref,
+                has_password=answer.get("has_password", False),
+                then=self._on_room_probed,
+                invitation=invitation,
+                room=room,
             )
         return ctx.call(target, self._probe, then=self._on_room_probed, invitation=invitation, room=room)
 
     @part.internal("invite")
-    def _invite(self, ctx: Context, me: Object, user: Ref[Object]) -> None:
+    def _invite(self, ctx: Context, me: Object, user: Ref[Object], has_password: bool = False) -> None:
+        self._protect(ctx, me, has_password)  # first, because a public room records no guests
         ctx.room().invite(user)
 
     @part.internal("entered")
@@ -217,6 +225,18 @@ class Invitations(Part):
         if result.error == "not_found":
             raise _no_room(invitation)
         return {"room": room} if result.ok else result
+
+    # --- rooms from before feature level 10, of which only the code knows that they are private ---
+
+    @part.internal("protect-older-room")
+    def _protect_older_room(self, ctx: Context, me: _Code) -> None:
+        if me.room and not initial_privacy(me.room) and ctx.level >= FeatureLevel.RESTORES:
+            room = self._room_object(ctx, me.room)
+            ctx.call(room, self._protect, missing_ok=True, has_password=bool(me.proof))
+
+    @part.internal("protect")
+    def _protect(self, ctx: Context, me: Object, has_password: bool) -> None:
+        ctx.room()._protect(Privacy.PASSWORD if has_password else Privacy.CODE)
 
     # --- passwords ---
 

@@ -9,13 +9,12 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, Final, TypedDict
 
-from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject
+from connserver import ClientError, Context, Object, Plugin, Ref, Reply, Result, RoomObject
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 from connserver.protocol.model import pack
-from connserver.protocol.private_rooms import is_private_room
 
 MAX_ROOMS: Final = 10_000
 MAX_LIST_BYTES: Final = 700_000
@@ -86,7 +85,7 @@ class RoomList(Part):
 
     def show(self, ctx: Context, room: RoomObject, **about: Any) -> None:
         """Add a room to the list, or replace its data. The private rooms of `Invitations` are ignored."""
-        if is_private_room(room.named):
+        if ctx._is_private(room):
             return
         ctx.call(self._rooms(ctx), self._put, room=room.named, about=about, sent_at=ctx.now)
 
@@ -161,7 +160,9 @@ class RoomList(Part):
 
     @part.internal("probe")
     def _probe(self, ctx: Context, me: Object) -> None:
-        """Do nothing. The caller gets `not_found` if the room has ended."""
+        """The caller gets `not_found` if the room has ended, or is a private one that 0.7.0 has listed."""
+        if ctx._is_private(me):
+            raise ClientError("not_found", f"{me.named} is private")
 
     @part.internal("probed")
     def _on_room_probed(

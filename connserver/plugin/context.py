@@ -405,6 +405,10 @@ class Context(ABC):
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0
 
+    def _is_private(self, room: Object) -> bool:
+        """For built-in parts: whether a room of this partition is private."""
+        return False
+
     def _is_paused(self, room: Object) -> bool:
         """For built-in parts: whether a room of this partition waits for players during maintenance."""
         return False
@@ -619,6 +623,10 @@ class Room(ABC):
 
         Only the room's own methods can call it. It has no effect on other rooms.
         """
+
+    def _protect(self, privacy: int) -> None:
+        """For built-in parts: raise the `Privacy` of the handler's own room."""
+        raise NotImplementedError
 
     @abstractmethod
     def leave(self, user: Target) -> None:

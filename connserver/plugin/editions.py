@@ -15,11 +15,18 @@ class Rule(Enum):
     SAME_FOR_DORMANT = "an update stops if an edited migration or default would apply only to some objects"
     NONE_STAYS_NONE = "a kind's conversion with `str`, `int` or `float` leaves None as it is"
     WATCHED_USERS = "`on_watch` in the kind of users lets other players watch their shared fields"
+    GUESTS_ONLY = "the name of a private room does not replace its invitation code"
 
 
 RULES: Final[dict[int, tuple[Rule, ...]]] = {
     NO_EDITION: (),
-    2027: (Rule.NO_HIDDEN_VALUES, Rule.SAME_FOR_DORMANT, Rule.NONE_STAYS_NONE, Rule.WATCHED_USERS),
+    2027: (
+        Rule.NO_HIDDEN_VALUES,
+        Rule.SAME_FOR_DORMANT,
+        Rule.NONE_STAYS_NONE,
+        Rule.WATCHED_USERS,
+        Rule.GUESTS_ONLY,
+    ),
 }
 """The rules of each edition. Those of a released edition never change."""
 

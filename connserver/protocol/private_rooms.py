@@ -1,24 +1,31 @@
-"""The names of private rooms, which searches and lists omit.
+"""The privacy of rooms.
 
-Privacy is part of the name, so it holds from the room's first moment, and every group can tell. Games may
-pass that name to a friend in place of the code. It never replaces a password: a *locked* room admits only the
-clients that it has invited.
+A room stores its privacy. A new one takes it from a prefix of its name, so that it holds before the first
+member's `on_join`. A room that release 0.7.0 has named gets it from its invitation code.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Final
+
+
+class Privacy(IntEnum):
+    """What a player needs to enter a room. The numbers are stored, and a room's only ever rises."""
+
+    PUBLIC = 0
+    CODE = 1
+    PASSWORD = 2
+
 
 PRIVATE_PREFIX: Final = "cs.private."
 LOCKED_PREFIX: Final = f"{PRIVATE_PREFIX}locked."
 """Either follows the kind and its colon."""
 
 
-def is_private_room(name: str) -> bool:
-    """Whether the room with this name is private."""
-    return name.partition(":")[2].startswith(PRIVATE_PREFIX)
-
-
-def is_locked_room(name: str) -> bool:
-    """Whether the room with this name is private, and has a password."""
-    return name.partition(":")[2].startswith(LOCKED_PREFIX)
+def initial_privacy(room: str) -> Privacy:
+    """Return the privacy with which a room of this name begins."""
+    name = room.partition(":")[2]
+    if name.startswith(LOCKED_PREFIX):
+        return Privacy.PASSWORD
+    return Privacy.CODE if name.startswith(PRIVATE_PREFIX) else Privacy.PUBLIC

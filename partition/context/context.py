@@ -544,6 +544,9 @@ class RunContext(Context):
     def _stopped_s(self, since: float) -> float:
         return self._environment.stopped_s(since)
 
+    def _is_private(self, room: Object) -> bool:
+        return self._environment.people.is_private(room.named)
+
     def _is_paused(self, room: Object) -> bool:
         return self._environment.people.is_paused(room.oid)
 

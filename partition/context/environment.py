@@ -56,6 +56,9 @@ class People(Protocol):
     def drain_refusal(self, kind: str) -> Refused | None:
         """Why no match of this kind may start."""
 
+    def is_private(self, room: str) -> bool:
+        """Whether a room of this group is private."""
+
     def roles(self, user: int) -> frozenset[str]:
         """The roles that a user has in its sessions, and from operators."""
 
@@ -156,6 +159,10 @@ class Nobody:
     def roles(self, user: int) -> frozenset[str]:
         """Always empty."""
         return frozenset()
+
+    def is_private(self, room: str) -> bool:
+        """Always false."""
+        return False
 
     def is_paused(self, room: int) -> bool:
         """Always false."""

@@ -24,6 +24,7 @@ from partition.kernel.handlers.effects import (
     RoomClose,
     RoomInvite,
     RoomJoin,
+    RoomProtect,
     RoomSend,
     RoomStart,
     RoomUpdate,
@@ -121,6 +122,9 @@ class RunRoom(Room):
     def invite(self, user: Target) -> None:
         self._context.require_own(self._name, "invite")
         self._context.add(RoomInvite(room=self._name, user=oid_of(user)))
+
+    def _protect(self, privacy: int) -> None:
+        self._context.add(RoomProtect(room=self._name, privacy=int(privacy)))
 
     def leave(self, user: Target) -> None:
         self._context.add(RoomJoin(room=self._name, user=oid_of(user), join=False))

@@ -13,11 +13,11 @@ from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, Value
-from connserver.protocol.private_rooms import is_locked_room
 from connserver.protocol.watch_rooms import is_watch_room
 from partition.declared.plugin_table import PLAIN, RoomKind, room_object_id
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.drains import DRAINING, Drains
+from partition.features.rooms.guests import Guests
 from partition.features.rooms.members import CLOSED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
@@ -28,15 +28,13 @@ from partition.features.sync.following import followed_view
 from partition.features.sync.shared_state import SharedState
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.handlers import policies
-from partition.kernel.handlers.effects import Outcome, RoomInvite, SetView
+from partition.kernel.handlers.effects import Outcome, SetView
 from partition.kernel.handlers.invocation import Invocation
 from partition.messages.operations import Join, Joined, Refusal, Return
 from partition.objects.memory import Demand, MemoryLimitReached
 
 DIFFERENT = "different"
 """The error code for a join whose matchmaking criteria do not match the room."""
-MAX_GUESTS = 1_000
-"""A private room forgets earlier invitations, because its record is rewritten with each change."""
 
 
 class Joins:
@@ -61,21 +59,15 @@ class Joins:
         self._outcomes = outcomes
         self._router = router
         self._shared = shared
+        self._guests = Guests(rooms, outcomes)
         router.handle(Join, self._on_join)
-        outcomes.handle(RoomInvite, lambda effect, caller, request: self._invite(effect.room, effect.user))
-
-    def _invite(self, name: str, user: int) -> None:
-        room = self._rooms.get(name) if is_locked_room(name) else None
-        if room is not None and user not in room.guests:
-            room.guests = [*room.guests, user][-MAX_GUESTS:]
-            self._rooms.write(room)
 
     def _on_join(self, join: Join) -> None:
         if is_watch_room(join.room):
             self._watch_object(join)
             return
         room, kind = self._rooms.get(join.room), self._outcomes.plugins.room_kind(join.room)
-        if refusal := _privacy_refusal(room, join):
+        if refusal := self._guests.refusal(room, kind, join):
             self._refuse(room, join, refusal)
             return
         if room is not None and kind is not PLAIN and not room.kind:
@@ -255,7 +247,7 @@ class Joins:
         viewer = self._rooms.add(
             room, replace(self._viewer(room, former, join, outcome, watches), watches=watches)
         )
-        self._invite(room.name, join.user)  # a user whom a plugin has added may come back
+        self._guests.invite(room.name, join.user)  # a user whom a plugin has added may come back
         answer: Message = {"seq": room.history.last}
         if room.kind:
             answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
@@ -368,21 +360,6 @@ class Joins:
         if join.continuation:
             value: Value = {"room": join.room} if error is None else None
             self._router.send(join.continuation, Return(join.continuation, value, Refusal.of(error)))
-
-
-def _privacy_refusal(room: Room | None, join: Join) -> ClientError | None:
-    """Return why a client cannot join or watch a private room. A plugin can add any user."""
-    if join.question is None or not is_locked_room(join.room):
-        return None
-    if join.search:
-        return None  # the room's rules send matchmaking on to the next room
-    if room is None:
-        return ClientError("refused", f"there is no room {join.room}", code=CLOSED)
-    if join.user in room.users or join.user in room.guests:
-        return None
-    return ClientError(
-        "refused", f"{room.name} is private: enter its code and password first", code="private"
-    )
 
 
 def _is_member(room: Room, join: Join) -> bool:

@@ -121,6 +121,8 @@ class Room(Struct):
     """Users who left while the plugin was detached: (id, name, is a bot)."""
     former: list[int] = field(default_factory=list)
     """Users who left after the room started, and may therefore rejoin."""
+    privacy: int = 0
+    """A `Privacy`."""
     guests: list[int] = field(default_factory=list)
     """Users whose clients may join this private room, oldest first."""
     expected: list[tuple[int, float]] = field(default_factory=list)

@@ -24,6 +24,7 @@ from connserver.cluster.admin_api.players import RoomRow
 from connserver.limits import ROOM_HISTORY
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
+from connserver.protocol.private_rooms import initial_privacy
 from connserver.protocol.watch_rooms import room_id, watched_id
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.stored_form import (
@@ -187,6 +188,11 @@ class RoomRegistry:
             room = self._rooms.get(name)
         return self._wake(name) if room is None and name in self._dormant else room
 
+    def privacy(self, name: str) -> int:
+        """The `Privacy` of a room, which may be about to open."""
+        room = self.get(name)
+        return initial_privacy(name) if room is None else room.privacy
+
     def all(self) -> list[Room]:
         """All rooms except dormant ones, in any order."""
         return list(self._rooms.values())
@@ -258,6 +264,7 @@ class RoomRegistry:
         history = self._history(oid, first, is_new=True)
         room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
         room.watched = watched_id(name)
+        room.privacy = int(initial_privacy(name))
         self._rooms[name] = room
         if kind:
             self._by_object[object_] = name

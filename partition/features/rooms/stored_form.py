@@ -33,6 +33,7 @@ class StoredRoom(StoredRecord):
     has_ended: bool = False
     has_overdue_work: bool = False
     outage: tuple[float, float] | None = None
+    privacy: int = 0
     guests: list[int] = field(default_factory=list)
     watched: int = 0
 

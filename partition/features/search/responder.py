@@ -13,7 +13,6 @@ from connserver.limits import SEARCH_PAGE_BYTES, SEARCH_TIMEOUT_S
 from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import pack
-from connserver.protocol.private_rooms import is_private_room
 from connserver.protocol.records import replace
 from partition.context.checks import require_read_only
 from partition.context.context import RunContext
@@ -138,7 +137,7 @@ class Responder:
                 live = context.transaction.get(oid)
             except PluginLoadError:
                 return None  # one unreadable object must not fail everybody's searches
-            if is_room and live is not None and is_private_room(live.named):
+            if is_room and live is not None and self._core.rooms.privacy(live.named):
                 return None
             item = finished(getattr(live, name)(context))
             require_read_only(context, read_only)

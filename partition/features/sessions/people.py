@@ -56,6 +56,10 @@ class People:
         """Return a room's spectators sorted by name."""
         return self._attendance.spectators(room)
 
+    def is_private(self, room: str) -> bool:
+        """Whether a room of this group is private."""
+        return bool(self._rooms.privacy(room))
+
     def is_paused(self, room: int) -> bool:
         """Whether maintenance has paused the room with this object."""
         return self._pauses.is_object_paused(room)

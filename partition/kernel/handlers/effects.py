@@ -64,6 +64,13 @@ class RoomInvite(Struct, frozen=True, kw_only=True):
     user: int
 
 
+class RoomProtect(Struct, frozen=True, kw_only=True):
+    """Raises the `Privacy` of a room."""
+
+    room: str
+    privacy: int
+
+
 class RoomStart(Struct, frozen=True, kw_only=True):
     """`ctx.room().start()`: runs `on_start`."""
 
@@ -323,6 +330,7 @@ CallEffect: TypeAlias = (
     | RoomUpdate
     | RoomJoin
     | RoomInvite
+    | RoomProtect
     | RoomStart
     | RoomClose
     | SetView

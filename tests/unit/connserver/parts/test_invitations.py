@@ -115,8 +115,8 @@ def test_crashes_leave_one_room_and_one_code() -> None:
     world.check()
 
 
-def game_with_browsers() -> TestWorld:
-    plugin = Plugin("game", "1")
+def game_with_browsers(**options: int) -> TestWorld:
+    plugin = Plugin("game", "1", **options)
     Invitations(plugin, "friends", "duel")
     listed = RoomList(plugin, "duels")
 
@@ -184,6 +184,41 @@ def test_a_room_can_invite_a_friend_and_its_host_can_come_back() -> None:
     assert bob.join(room) == room
     assert ann.call("room.leave", room=room)["status"] == 0
     assert ann.join(room) == room
+
+
+@pytest.mark.parametrize("fields", [{}, {"watch": True}])
+def test_in_the_new_edition_the_name_does_not_replace_the_code(fields: dict[str, bool]) -> None:
+    world = game_with_browsers(edition=2027)
+    opened = world.login("ann").call("friends.open")
+    bob = world.login("bob")
+    assert bob.call("room.join", room=opened["room"], **fields)["code"] == "private"
+    bob.call("friends.enter", invitation=opened["invitation"])
+    assert bob.call("room.join", room=opened["room"], **fields)["status"] == 0
+
+
+@pytest.mark.parametrize(("password", "options"), [("rum", {}), ("", {"edition": 2027})])
+def test_an_older_room_becomes_private_when_the_upgrade_is_finished(password: str, options: dict) -> None:
+    world = game_with_browsers(**options)
+    world._cluster.set_level(FeatureLevel.UPDATES)
+    ann = world.login("ann")
+    bob = world.login("bob")
+    opened = ann.call("friends.open", password=password)
+    room = opened["room"]
+    world.advance(1)
+    assert bob.call("duel.browse")["items"] == [room]
+    world._cluster.set_level(FeatureLevel.RESTORES)
+    world.advance(1)
+    assert bob.call("room.join", room=room)["code"] == "private"
+    world.restart(1)
+    assert bob.call("room.join", room=room, watch=True)["code"] == "private"
+    assert not bob.call("duel.browse")["items"]
+    bob.call("duels.list")  # which makes the list check its rooms
+    assert not bob.call("duels.list")["rooms"]
+    bob.call("friends.enter", invitation=opened["invitation"], password=password)
+    assert bob.join(room) == room
+    ann.call("logout")
+    assert world.login("ann").join(room) == room
+    assert not world.incidents
 
 
 def test_a_room_from_an_unfinished_upgrade_keeps_admitting_its_guests() -> None:
