@@ -13,6 +13,11 @@ from connserver.util.quantities import counted
 MAX_AFFECTED: Final = 1_000
 """How many players or objects an impact lists."""
 
+ROLLBACK_ADVICE: Final = (
+    "A rollback loads the previous code unchanged, so a migration takes a new version: add it to a copy of "
+    "that code, and reload the copy."
+)
+
 
 class Impact(Struct, frozen=True):
     """A sentence, in which `{}` stands for the `count` and its `noun`.

@@ -139,7 +139,12 @@ class PluginCommands:
         elif not running.resume(message):
             if change.action == "rollback" != running.message.arguments["action"] and running.progress:
                 running.cancellation = running.cancellation or "a rollback has cancelled the check"
-            reason = f"another plugin change is in progress on this worker: {TRY_AGAIN}"
+            age_s = self._loop.time() - running.started_at
+            reason = (
+                f"a step of a plugin {running.message.arguments['action']} has been in progress on this "
+                f"worker for {age_s:.0f} s, perhaps for an earlier command that timed out. It ends by "
+                f"itself; check `cs-cluster plugin list`, and {TRY_AGAIN}"
+            )
             self._refuse(message, Retryable(reason))
 
     def complete_indexes(self) -> None:

@@ -28,6 +28,7 @@ class PolledCommand:
         level: int,
     ) -> None:
         self.message = message
+        self.started_at = loop.time()
         self.progress = ""
         self.cancellation = ""
         """Why the next `report` raises."""

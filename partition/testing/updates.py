@@ -10,7 +10,7 @@ from itertools import chain
 from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.impacts import deletions, totals
+from connserver.plugin.impacts import ROLLBACK_ADVICE, deletions, totals
 from partition.declared.plugin_table import PluginTable
 from partition.group import Group
 from partition.versions.compatibility.declarations import Declarations, declarations_of
@@ -63,6 +63,7 @@ class Update:
             for group, data in zip(groups, stored, strict=True)
             for impact in assess(running, outline, data, group.store.snapshot())
         ]
+        self._is_rollback = is_rollback
         self._warnings = sorted({text for data in stored for text in speed_warnings(new, data.speeds)})
         self._values = [
             GroupValues(group.store, running, group.background_work.awaited.values) for group in groups
@@ -83,6 +84,8 @@ class Update:
         harms = [str(each) for each in impacts if each.harms]
         harms += [f"{each.text}." for each in verdict.resets if not (each.is_removed or delete_data)]
         if harms and not allow_harm:
+            if self._is_rollback:
+                harms.append(ROLLBACK_ADVICE)
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
         self.notes = [*(str(each) for each in verdict.impacts if not each.harms), *verdict.warnings]
         hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]

@@ -205,6 +205,7 @@ def roll_out(
         removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
         if change.package is not None:
             risks = dataclasses.replace(risks, doubts=_doubts(plans.values(), impacts))
+        risks = dataclasses.replace(risks, is_rollback=change.action == "rollback")
         approve(removals if change.action == "detach" else risks)
         accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
         change = dataclasses.replace(change, accepted=accepted)

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
+from connserver.plugin.impacts import ROLLBACK_ADVICE
 from connserver.plugin.reset_fields import ResetField
 
 UNCHANGED: Final = "; nothing was changed"
@@ -57,6 +58,7 @@ class Risks:
     harms: Sequence[Harm] = ()
     client_breaks: Sequence[str] = ()
     doubts: Sequence[str] = ()
+    is_rollback: bool = False
 
     def missing_flags(self, *, yes: bool = False, allow_harm: bool = False) -> list[str]:
         """Return the flags that the change needs besides these."""
@@ -66,7 +68,10 @@ class Risks:
 
     def describe_losses(self) -> list[str]:
         """Return a sentence for each reset, deletion and harm."""
-        return [*(f"{reset.text}." for reset in self.resets), *self.deletes, *map(str, self.harms)]
+        losses = [*(f"{reset.text}." for reset in self.resets), *self.deletes, *map(str, self.harms)]
+        if self.is_rollback and self.harms:
+            losses.append(ROLLBACK_ADVICE)
+        return losses
 
     def verdict(self) -> str:
         """Complete a sentence whose subject is the change."""

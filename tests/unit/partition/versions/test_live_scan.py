@@ -176,7 +176,7 @@ def test_a_change_that_nobody_awaits_is_given_up(worker, monkeypatch):
 def test_a_rollback_cancels_a_scan(worker, monkeypatch):
     monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
     worker.ask_once(CHECK, NARROWED)
-    assert "in progress" in worker.ask_once(CHECK, "", "rollback").error
+    assert "plugin reload has been in progress" in worker.ask_once(CHECK, "", "rollback").error
     assert "a rollback has cancelled" in worker.ask(CHECK, NARROWED).error
 
 

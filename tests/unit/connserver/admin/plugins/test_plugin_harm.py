@@ -137,3 +137,8 @@ def test_a_second_canary_with_migrations_is_harmful(tmp_path: Path) -> None:
     cluster.plugins[0] = replace(cluster.plugins[0], digest="canary")
     with pytest.raises(ConsentMissing, match="Group 0 runs a third version"):
         reload_plugin(cluster, "toys", str(plugin_folder(tmp_path, "toys", "")), "1")
+
+
+def test_a_refused_rollback_says_that_a_migration_takes_a_new_version() -> None:
+    with pytest.raises(ConsentMissing, match="a migration takes a new version"):
+        roll_back_plugin(planning(impacts=[HARM]), "toys")
