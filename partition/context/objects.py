@@ -36,7 +36,6 @@ ENTITY_ACCESS: Final = AdvisesAsking(
     "ctx.objects cannot reach entities, because they move between partitions; use spawn, find and neighbors "
     f"of an entity, or call it with ctx.call; {OR_BORROW}"
 )
-FEW_USERS: Final = "ctx.objects.query sees only the users of one partition; find all with ctx.objects.search"
 
 
 class RunObjects(Objects):
@@ -99,6 +98,8 @@ class RunObjects(Objects):
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         self._context.require_open()
         declared = self._kind(kind)
+        if declared.name not in self._plugins.queried_kinds:
+            self._warn_if_scattered(declared)
         for name in fields:
             require_field(declared, name)  # a name that comes from a client must not turn into a range
         return cast("list[K]", Query(self._transaction, declared, fields).by_id())
@@ -115,11 +116,25 @@ class RunObjects(Objects):
     ) -> list[K]:
         self._context.require_open()
         declared = self._kind(kind)
-        if declared.name == self._plugins.user_kind and not self._plugins.has_queried_users:
-            self._plugins.has_queried_users = True
-            self._context.log.warning(FEW_USERS, method=self._context.method.name)
+        if declared.name not in self._plugins.queried_kinds:
+            self._warn_if_scattered(declared)
         query = Query(self._transaction, declared, where or {})
         return cast("list[K]", query.page(order_by, limit, after))
+
+    def _warn_if_scattered(self, kind: Kind) -> None:
+        """Warn once of a query for named objects, which would silently miss nearly all of them."""
+        plugins = self._plugins
+        plugins.queried_kinds.add(kind.name)
+        is_created_by_name = any(
+            each.create and each.signature.me is kind.cls and not each.is_built_in
+            for each in plugins.internals.values()
+        )
+        if is_created_by_name or kind.name == plugins.user_kind or kind.name in plugins.rooms:
+            self._context.log.warning(
+                f"ctx.objects.where and query see only one partition, but each named {kind.name} is in the "
+                "partition of its name; keep their names in a field, or use ctx.objects.search",
+                method=self._context.method.name,
+            )
 
     def search(
         self,

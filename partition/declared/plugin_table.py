@@ -258,8 +258,8 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
     stored_backgrounds: dict[str, str] = field(default_factory=dict)
     """The names under which the jobs of renamed background functions are stored."""
-    has_queried_users: bool = False
-    """Whether the warning about `ctx.objects.query` on users has been logged."""
+    queried_kinds: set[str] = field(default_factory=set)
+    """The kinds that have had their first query, which warns if their objects are in many partitions."""
 
     @property
     def user_kind(self) -> str:

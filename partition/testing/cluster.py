@@ -9,6 +9,7 @@ and towards held groups.
 
 from __future__ import annotations
 
+import logging
 import random
 import traceback
 import warnings
@@ -543,7 +544,7 @@ class Cluster:
 
     def _report_job(self, what: str, failure: BaseException) -> str:
         incident = f"job-{len(self.incidents) + 1}"
-        self.incidents[incident] = scrub(f"{what}\n{''.join(traceback.format_exception(failure))}")
+        self._record_incident(incident, scrub(f"{what}\n{''.join(traceback.format_exception(failure))}"))
         return incident
 
     def _attempt_job(self, number: int, work: Background) -> Result:
@@ -561,7 +562,12 @@ class Cluster:
 
     def _on_incident(self, incident: str, text: str) -> None:
         if not self._injected.explain(text):
-            self.incidents[incident] = text
+            self._record_incident(incident, text)
+
+    def _record_incident(self, incident: str, text: str) -> None:
+        self.incidents[incident] = text
+        # A reply says only `plugin_error`, and pytest prints the log of a test that fails.
+        logging.getLogger("connserver.testing").error("incident %s: %s", incident, text)
 
     def release_parked(self) -> None:
         """Run the work that has failed again, as a deploy does."""

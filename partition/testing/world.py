@@ -33,9 +33,10 @@ from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
 from connserver.world.places import Point
+from partition.declared.plugin_table import id_of_named
 from partition.features.administration.objects import put_object
 from partition.objects.references import oid_of
-from partition.testing import entities
+from partition.testing import commands, entities
 from partition.testing.client import Client, as_sent
 from partition.testing.cluster import Checkpoint, Cluster, Crash
 from partition.testing.deployment import Deployment, Source
@@ -145,7 +146,7 @@ class TestWorld:
 
     @property
     def incidents(self) -> dict[str, str]:
-        """The traceback of every failed handler, by incident ID."""
+        """The traceback of every failed handler, by incident ID. pytest also shows them when a test fails."""
         return self._cluster.incidents
 
     @property
@@ -195,7 +196,7 @@ class TestWorld:
         if not user:
             raise ValueError("login needs a user name, or a device key as `token`; for a guest, use guest()")
         if apart_from is not None:
-            user = self._apart(user, apart_from)
+            user = self.name_apart("user", user, apart_from)
         check_request({**as_sent(proof), "msg": "login", "user": user}, self._cluster.limits)
         client, answer = self._cluster.login(user, list(roles), as_sent(proof), address)
         if answer["status"] != 0:
@@ -219,12 +220,30 @@ class TestWorld:
             user, address=address, build=build, token=f"key-{sha256(device.encode()).hexdigest()}"
         )
 
-    def _apart(self, user: str, client: Client) -> str:
-        if len(self._cluster.groups) == 1:
-            raise ValueError("`apart_from` needs two partition groups; pass groups=2 to TestWorld")
-        names = (user if number == 1 else f"{user}-{number}" for number in count(1))
-        return next(
-            name for name in names if self._cluster.group_of(int(named_id("user", name))) != client.group
+    def name_apart(
+        self, kind: type[Object] | str, names: str | Iterable[str], /, *others: Target | Client | WorldView
+    ) -> str:
+        """Return a name that puts an object of this kind into a partition group without any of the `others`.
+
+        `names` has the candidates. A single string stands for `NAME`, `NAME-2`, `NAME-3` and so on. The kind
+        `"user"` gives a login name. The others need not exist yet, and can be `"KIND:NAME"`.
+
+        Example:
+
+            bob = world.login(world.name_apart("user", "bob", ann))
+            assert bob.group != ann.group
+        """
+        taken = {self.group_of(other) for other in others}
+        if len(taken) == len(self._cluster.groups):
+            raise ValueError(
+                f"no partition group is left for this name; pass groups={len(taken) + 1} to TestWorld"
+            )
+        candidates = _numbered(names) if isinstance(names, str) else names
+        for name in candidates:
+            if self._cluster.group_of(self._named_id(kind, name)) not in taken:
+                return name
+        raise ValueError(
+            "each of these names shares a partition group with one of the others; pass more names"
         )
 
     def call(self, client: Client, msg: str, /, **fields: Any) -> Message:
@@ -512,10 +531,18 @@ class TestWorld:
         return imported_class(cls) or self._classes.setdefault(key, cls)
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
-        if isinstance(target, str) and ":" in target and not is_oid(target):
-            kind, _, name = target.partition(":")
-            return named_id(self._kind(kind), name)
+        kind, name = _kind_and_name(target)
+        if name:
+            return self._named_id(kind, name)
         return entities.stored_id(self._cluster, _oid(target))
+
+    def _named_id(self, kind: type[Object] | str, name: str) -> int:
+        plugins = self._cluster.plugins
+        stored = self._kind(kind)
+        declared = plugins.kinds.by_name.get(stored)
+        if declared is None:
+            return named_id(stored, name)
+        return id_of_named(declared, plugins, name)
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
         """Return the fields of every object of a kind (given as a class or a name), by object ID."""
@@ -552,6 +579,15 @@ class TestWorld:
         )
         assert isinstance(outcome.result, dict)
         return str(outcome.result["oid"])
+
+    def call_object(self, target: Target | Client | WorldView, method: str, /, **fields: Any) -> Any:
+        """Run an internal method on an object, as `cs-cluster object call` does, and return its result.
+
+        `method` is its full name, as in `world.call_object("guild:red", "game.pay", gold=5)`. Raises
+        `ClientError` if it refuses or fails. A transaction's result is empty if its worker crashes meanwhile.
+        """
+        _, name = _kind_and_name(target)
+        return commands.call_object(self._cluster, self._stored_id(target), name, method, as_sent(fields))
 
     def spawn(
         self,
@@ -679,6 +715,20 @@ class TestWorld:
             classes = {(cls.__module__, cls.__qualname__): cls for cls in plugins.kinds.by_class}
             kind = classes.get((name_in_world(kind), kind.__qualname__), kind)
         return plugins.kinds.of_class(kind).name
+
+
+def _numbered(name: str) -> Iterator[str]:
+    yield name
+    for number in count(2):
+        yield f"{name}-{number}"
+
+
+def _kind_and_name(target: Target | Client | WorldView) -> tuple[str, str]:
+    """Split `"KIND:NAME"`. Any other target has an empty name."""
+    if not isinstance(target, str) or is_oid(target):
+        return "", ""
+    kind, _, name = target.partition(":")
+    return kind, name
 
 
 def _oid(target: Target | Client | WorldView) -> int:

@@ -42,6 +42,12 @@ class StartsTransaction(Exception):
     ) -> None:
         self.origin, self.caller, self.outcome, self.encode = origin, caller, outcome, encode
 
+    def start(self, group: Group, on_result: Callable[[Result, Return], None]) -> None:
+        """Apply the outcome, and have `on_result` called when the transaction ends."""
+        continuation = group.calls.wait_in_memory(self.origin, self.caller, on_result)
+        with group.event():
+            group.outcomes.apply(self.outcome, self.caller, PendingRequest.of_call(continuation))
+
 
 class WaitingCommand:
     """One command. Its reply becomes part of the turn in which it ends."""
@@ -93,10 +99,7 @@ class WaitingCommand:
             else:
                 self._answer(AdminReply(self._number, transaction.encode(returned.value), ""))
 
-        group, caller = self._group, transaction.caller
-        continuation = group.calls.wait_in_memory(transaction.origin, caller, on_result)
-        with group.event():
-            group.outcomes.apply(transaction.outcome, caller, PendingRequest.of_call(continuation))
+        transaction.start(self._group, on_result)
 
     def _fail(self, error: ClientError | ClusterError) -> None:
         if isinstance(error, ClientError):

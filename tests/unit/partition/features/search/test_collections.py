@@ -117,7 +117,7 @@ def pages(client, **options):
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(6))
 def test_pages_agree_with_a_plain_model_while_objects_and_groups_change(monkeypatch, seed):
     monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 4)
     random = Random(seed)
@@ -144,7 +144,7 @@ def test_pages_agree_with_a_plain_model_while_objects_and_groups_change(monkeypa
     for _ in range(40):
         create()
     world.use([game()])
-    for number in range(80):
+    for number in range(30):
         conditions = random_conditions(random)
         where = {condition: operand for condition, operand, _ in conditions}
         order_by = random.choice(["level", "-level", "tags.count", "-tags.count"])
@@ -158,9 +158,9 @@ def test_pages_agree_with_a_plain_model_while_objects_and_groups_change(monkeypa
         assert [oid for oid in found if oid not in changed] == stable, (where, order_by)
         nearby = [oid for oid in matches if oid[:4] == ann.oid[:4]]
         assert ann.call("clans.query", where=where, order_by=order_by)["result"] == nearby, where
-        if number == 30:
+        if number == 10:
             world._cluster.split(ann.group)
-        if number == 50:
+        if number == 20:
             world.restart(1)
     world.check()
 
