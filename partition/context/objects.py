@@ -130,11 +130,11 @@ class RunObjects(Objects):
             for each in plugins.internals.values()
         )
         if is_created_by_name or kind.name == plugins.user_kind or kind.name in plugins.rooms:
-            self._context.log.warning(
+            warning = (
                 f"ctx.objects.where and query see only one partition, but each named {kind.name} is in the "
-                "partition of its name; keep their names in a field, or use ctx.objects.search",
-                method=self._context.method.name,
+                "partition of its name; keep their names in a field, or use ctx.objects.search"
             )
+            self._context.log.warning(warning, method=self._context.method.name)
 
     def search(
         self,

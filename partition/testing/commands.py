@@ -40,4 +40,5 @@ def _await(cluster: Cluster, transaction: StartsTransaction, method: str) -> Val
         raise TimeoutError(f"{method}: its transaction is still waiting; call it after `hold`")
     if (error := error_of(answers[0].error)) is not None:
         raise error
-    return answers[0].value
+    value: Value = answers[0].value
+    return value

@@ -106,7 +106,7 @@ def select(kind: Kind, where: Mapping[str, Any], order_by: str) -> Selection:
             ranges[name] = intersection(ranges.get(name, ALL_KEYS), keys[0])
         if keys and operator in (EQUALS, HAS):
             equal[name] = keys[0][0]
-    return Selection(ranges, equal, order, descending, tuple(filters))
+    return Selection(ranges=ranges, equal=equal, order=order, descending=descending, filters=tuple(filters))
 
 
 def _searched_path(kind: Kind, name: str) -> FieldPath:
