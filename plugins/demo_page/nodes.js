@@ -51,19 +51,24 @@ async function probe(node, url) {
     // Browsers delay WebSockets after failed attempts, which would slow down the game's own reconnect. So try HTTP first.
     const answer = await fetch(health, { method: "HEAD", mode: "no-cors", signal: AbortSignal.timeout(PROBE_MS) }).catch(() => {});
     setDown(!answer);
-    if (answer && await staysOpen(url)) continue;
+    if (answer && await staysOpen(url, () => setDown(true))) continue;
     setDown(true);
     await sleep(RETRY_MS);
   }
 }
 
-/** Holds an idle connection, which breaks at the moment when its gateway dies. It ends before the login is due. */
-function staysOpen(url) {
+/**
+ * Holds an idle connection, which breaks at the moment when its gateway dies. It ends before the login is due, but
+ * overlaps the next one, because a node can restart while a busy browser is between two probes.
+ */
+function staysOpen(url, onBreak) {
   const socket = new WebSocket(url, "connserver.v1.json");
+  setTimeout(() => socket.close(), 2 * PROBE_MS);
+  socket.onopen = () => socket.addEventListener("close", event => { if (!event.wasClean) onBreak(); });
   return new Promise(resolve => {
     socket.onclose = event => resolve(event.wasClean);
     setTimeout(resolve, PROBE_MS, true);
-  }).finally(() => socket.close());
+  });
 }
 
 // --- drawing ---
