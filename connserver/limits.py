@@ -268,6 +268,10 @@ BORROWED_BYTES = 1 << 20
 """Packed size of the objects that one transaction borrows: they travel in one message."""
 STALLED_LOAN_S = 2.0
 """How long an object can be lent, or a group silent, before clients get `busy` instead of waiting for it."""
+BLOCKED_TIMER_S = 30.0
+"""How long a blocked timer holds up its object's later timers and requests, unless a group is down."""
+OVERDUE_TIMER_CHAIN = 1_000
+"""How many timers with past times an object can add ahead of its waiting timers and requests."""
 WAITING_TRANSACTIONS = 64
 """Transactions of one user that can wait for one object while a client awaits their results."""
 MIN_TIMER_PERIOD_S = 0.1

@@ -107,14 +107,15 @@ def metric_tables() -> Iterator[str]:
 def handler_tables() -> Iterator[str]:
     def rules(policy: policies.Policy) -> list[str]:
         reads = "Reads former values" if policy.stale_reads else "Needs current values"
-        return [reads, policy.when_blocked.value, policy.on_failure.value]
+        timers = "Follows due timers" if policy.follows_timers else "Can overtake timers"
+        return [reads, timers, policy.when_blocked.value, policy.on_failure.value]
 
     def differences(policy: policies.Policy) -> str:
         return ". ".join(rule for rule in rules(policy) if rule not in families[policy.family])
 
     families = {family.family: rules(family) for family in policies.FAMILIES}
     yield table(
-        ("Family", "Handlers", "Lent objects", "When blocked", "When it fails"),
+        ("Family", "Handlers", "Lent objects", "Order", "When blocked", "When it fails"),
         ((family.family, family.handlers, *rules(family)) for family in policies.FAMILIES),
     )
     exceptions = {

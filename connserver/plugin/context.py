@@ -714,7 +714,8 @@ class Timer(ABC):
     """A persistent timer attached to an object, returned by `ctx.timer()`.
 
     Timers survive failovers, and one whose handler fails is [retried or parked](handlers.md). An object has
-    at most one timer with a given name. Deleting the object cancels its timers.
+    at most one timer with a given name. Deleting the object cancels its timers. They run
+    [in the order of their times](handlers.md#the-order-of-timers), and before the object's later requests.
 
     Example:
 

@@ -62,6 +62,11 @@ class CallRouter:
         """Whether an object belongs to this group."""
         return self.groups.of(oid) == self._group
 
+    def has_outage(self) -> bool:
+        """Whether another group seems to be down."""
+        others = (number for number in range(len(self.groups)) if number != self._group)
+        return any(map(self._outbox.is_unreachable, others))
+
     def send(self, oid: int, operation: Operation) -> None:
         """Send an operation to the group of this object, exactly once."""
         target = self.groups.of(oid)

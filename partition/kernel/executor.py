@@ -4,7 +4,8 @@ A caller passes an `Invocation`, which names its policy, and `again`, which says
 It receives a final outcome to apply, or None if the executor has *kept* the work for a later attempt. `run`
 *resumes* kept work through `again`, so that its caller builds a new invocation and calls `execute` once more.
 
-    execute ─┬─ an earlier call is being retried ─▶ QUEUED in `retries`, until that call has left the queue
+    execute ─┬─ a request finds timers due ─▶ WAITING in `timer_order`, until they have run
+             ├─ an earlier call is being retried ─▶ QUEUED in `retries`, until that call has left the queue
              └─ attempt ─┬─ committed or refused ─▶ final outcome
                          ├─ must borrow ──────────▶ an outcome that restarts it as a transaction
                          ├─ object is lent ───────▶ WAITING in `loans`, until the object returns
@@ -42,7 +43,7 @@ from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.handlers.blocked import DataMissing, MustBorrow
+from partition.kernel.handlers.blocked import DataMissing, MustBorrow, TimersDue
 from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.invocation import Invocation
@@ -56,6 +57,7 @@ from partition.kernel.waiting.loans import Loans
 from partition.kernel.waiting.postponed import Delay, Postponed
 from partition.kernel.waiting.retries import Entry, Retries, owner_of, position_of
 from partition.kernel.waiting.shown_arguments import format_arguments
+from partition.kernel.waiting.timer_order import TimerOrder
 from partition.kernel.waiting.verdicts import RETRY_S, Cause, Verdict, cause_of, decide
 from partition.kernel.waiting.work import Failure, StoredOperation, Waiter, Waiters, Work
 from partition.messages.operations import BacklogFull, Borrow, CallObject, Operation, Refusal, Return
@@ -94,6 +96,7 @@ class Executor:
         self.loans = Loans(self._waiters, dispatcher.store)
         self.postponed = Postponed(objects.turn)
         self.retries = Retries(objects.turn)
+        self.timer_order = TimerOrder(objects.turn, self.postponed, self.retries, router.has_outage)
         self.discarded = DiscardedWork(objects, dispatcher, first_partition)
         self._backlog = self.retries.backlog
         self._order = self.retries.order
@@ -112,6 +115,9 @@ class Executor:
                 self.loans.restore(record, waiter)
             elif waiter.failure is not None:
                 self.retries.restore(work, waiter.failure)
+            elif waiter.timers_of:
+                can_fail = self._waiters.read(record).is_request
+                self.timer_order.add(waiter.timers_of, work, self._turn.now, can_fail=can_fail)
             else:
                 # What it was waiting for is not stored. The next attempt reveals that again.
                 self.postponed.add(None, work)
@@ -127,6 +133,8 @@ class Executor:
 
     def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
         """Run a handler. Returns None if it will be repeated through `again`."""
+        if not invocation.policy.stale_reads and (due := self._due_timers(invocation, again)):
+            return None if self._block(invocation, due, again) else Outcome(error=due)
         if self._order.queues and self.queue(invocation, again):
             return None
         if self._breaker.recent:
@@ -149,6 +157,11 @@ class Executor:
 
     def execute_now(self, invocation: Invocation) -> Outcome:
         """Run a handler whose policy keeps nothing. With HOLD, it can raise RequestMustWait."""
+        if invocation.policy.follows_timers and invocation.me:
+            if (due := self.hold_for_timers(invocation.me)) is not None:
+                return Outcome(error=due)
+            if self.timer_order.queues:
+                self.timer_order.end_turn(invocation.me)
         if self._backlog.full or self._backlog.remote:
             self._apply_backpressure(invocation)
         if self.entering.listeners:
@@ -247,7 +260,10 @@ class Executor:
         # A `then`, for example, waits as its stored `Return`, or a failover would lose the result.
         if isinstance(again, Work):
             again = again.operation() or again
-        if not isinstance(obstacle, ObjectLent):
+        if isinstance(obstacle, TimersDue):
+            can_fail = isinstance(again, Work) or again.is_request
+            self._wait_for_timers(obstacle.oid, again, can_fail=can_fail)
+        elif not isinstance(obstacle, ObjectLent):
             self.postponed.add(obstacle.oid, self._as_work(again, partition), is_awaited=is_awaited)
         elif isinstance(again, Work):
             self.loans.retry(obstacle.oid, again.key, partial(again.resume, failures=again.failures))
@@ -289,6 +305,50 @@ class Executor:
         if isinstance(again, Work):
             return again
         return StoredOperation(self._waiters.add(partition, again), self._waiters)
+
+    # --- the order of timers ---
+
+    def hold_for_timers(self, oid: int) -> TimersDue | None:
+        """Raise RequestMustWait if an object has due timers, or return the error if they have stalled."""
+        due = self.timer_order.obstacle(oid, self._turn.now)
+        if due is not None:
+            self._hold(due)
+        return due
+
+    def wait_behind_requests(self, oid: int, operation: Operation) -> bool:
+        """Let an operation follow the requests that await timers, for a while. Returns whether it waits."""
+        if self.timer_order.earlier_request(oid) is None:
+            return False
+        self._wait_for_timers(oid, operation, can_fail=True)
+        return True
+
+    def has_waited_at(self, oid: int) -> bool:
+        """Whether the running work has passed an object's timers before, and so precedes their queue."""
+        return self.loans.granted == oid or self.retries.resumed is not None
+
+    def _due_timers(self, invocation: Invocation, again: Again) -> TimersDue | None:
+        """Return why a handler has to wait for the timers of its object."""
+        me = invocation.me
+        # A transaction has waited for them while it collected its objects.
+        if not me or invocation.borrowed is not None or invocation.error is not None:
+            return None
+        call = call_of(again)
+        is_request = invocation.policy.follows_timers or (call is not None and call.client_waits)
+        due = self.timer_order.obstacle(me, self._turn.now) if is_request else None
+        if due is None and me in self.timer_order.queues:
+            is_stored_then = isinstance(again, Work) and again.operation() is not None
+            if is_request or call is not None or is_stored_then:
+                due = self.timer_order.earlier_request(me)
+        return None if due is None or self.has_waited_at(me) else due
+
+    def _wait_for_timers(self, oid: int, again: Again, *, can_fail: bool) -> None:
+        arrived = self._turn.now
+        if isinstance(again, Borrow):
+            arrived = min(arrived, again.ticket[0])
+        if not isinstance(again, Work):
+            record = self._waiters.add(partition_of(oid), again, timers_of=oid)
+            again = StoredOperation(record, self._waiters)
+        self.timer_order.add(oid, again, arrived, can_fail=can_fail)
 
     # --- the order of calls ---
 

@@ -57,6 +57,11 @@ class TimerRuns:
         self._running: Timer | None = None
         self._router = router
         self._turn = turn
+        self._order = outcomes.executor.timer_order
+        self._order.timers = timers
+        self._order.start = self._start
+        timers.on_change = self._order.wake
+        self.was_set.connect(self._order.timer_set)
         outcomes.handle(SetTimer, self._set)
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
@@ -74,7 +79,7 @@ class TimerRuns:
     @property
     def delay_s(self) -> float:
         """How long the next timer to run has been due."""
-        return max(0.0, self._turn.now - self.timers.next_due)
+        return max(0.0, self._turn.now - min(self.timers.next_due, self._order.first_due))
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run the due timers, until the time slice ends."""
@@ -82,17 +87,23 @@ class TimerRuns:
         if self.timers.next_due > self._turn.now:
             return
         for timer in self.timers.due(self._turn.now):
-            for listener in self._outcomes.executor.entering.listeners:
-                listener(partition_of(timer.target))  # which may postpone the timer
-            if self.timers.is_current(timer):
-                self.fire(timer, guard)
+            self._start(timer, guard)
             self._router.deliver_local()  # while the crash guard still has its key
             self._turn.end_if_large()
             if not has_time_left():
                 break
 
+    def _start(self, timer: Timer, guard: CrashGuard) -> None:
+        for listener in self._outcomes.executor.entering.listeners:
+            listener(partition_of(timer.target))  # which may postpone the timer
+        if self.timers.is_current(timer):
+            self.fire(timer, guard)
+
     def fire(self, timer: Timer, guard: CrashGuard, failures: int = 0) -> None:
-        """Run a timer, or start its transaction."""
+        """Run a timer, or start its transaction, unless it has to wait for an earlier one."""
+        # A retry has had its turn. Queuing it again would forget its failures, and it would never be parked.
+        if not failures and self._order.holds(timer):
+            return
         dispatcher, name = self.dispatcher, timer.method
         invocation = stored_call(
             dispatcher.plugins, TIMER, name, timer.target, SYSTEM_CALLER, timer.arguments

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import sys
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Set
 from math import inf
 from operator import attrgetter, itemgetter
@@ -30,6 +31,7 @@ DROP_PARTITIONS = 256
 """The timers of this many idle partitions are dropped in one tick, in a few milliseconds."""
 
 _required_fields = itemgetter("target", "name", "method", "due", "arguments")
+_position_of = attrgetter("due", "oid")
 _work_of = attrgetter("method", "due", "arguments")
 
 
@@ -56,6 +58,11 @@ class Timer(Struct, frozen=True):
     def identity(self) -> int:
         """The ancestry of its next run. It must be stored before the timer moves or is postponed."""
         return self.ancestry or derive(self.oid, self.due)
+
+    @property
+    def position(self) -> tuple[float, int]:
+        """Its place among its object's timers. IDs ascend, so of equal times, the older timer is first."""
+        return self.due, self.oid
 
     def first_after(self, time: float) -> float:
         """Return the first time after this one that fits the rhythm of a repeating timer."""
@@ -111,6 +118,10 @@ class Timers:
         self._queue: list[tuple[float, int]] = []
         self._waiting: set[int] = set()
         """The overdue timers that the executor keeps, and that are therefore not queued."""
+        self._in_order: dict[int, list[Timer]] = {}
+        """By object, the timers that later ones must wait for. A list is made when it is first needed."""
+        self.on_change: Callable[[int], None] = lambda target: None
+        """Gets the object of a timer that was set or removed."""
         self._added: list[tuple[float, int]] | None = None
         """While `due` runs, the new entries of the queue. A timer that sets itself waits for a tick."""
 
@@ -178,6 +189,7 @@ class Timers:
                 timers = [self._by_oid.pop(oid) for oid in self._by_partition.pop(partition)]
                 for timer in timers:
                     self._by_target.pop(timer.target, None)
+                    self._in_order.pop(timer.target, None)
                 due = self._unread[partition] = min(timer.due for timer in timers)
                 self._enqueue(due, object_id(partition, 0))
                 partitions -= 1
@@ -232,8 +244,8 @@ class Timers:
         return [timer for target in sorted(targets) for timer in self._of(target).values()]
 
     def take(self, target: int) -> list[Timer]:
-        """Cancel and return the timers of one object."""
-        timers = list(self._of(target).values())
+        """Cancel and return the timers of one object, in their order."""
+        timers = sorted(self._of(target).values(), key=_position_of)
         for timer in timers:
             self.remove(timer)
         return timers
@@ -301,7 +313,42 @@ class Timers:
         self._index(timer)
         self._waiting.add(timer.oid)
 
+    def reset(self, timer: Timer) -> None:
+        """Give a timer its place in its object's order again, as one that has not begun."""
+        self._end_wait(timer.oid)
+        self._index(timer)
+
+    def first(self, target: int) -> Timer | None:
+        """Return an object's earliest timer that may not be overtaken. It can be None if that is not due."""
+        if self._unread.get(target >> 48, inf) <= self._objects.turn.now:
+            self._read_partition(target >> 48)
+        if (timers := self._by_target.get(target)) is None:
+            return None
+        if len(timers) == 1 and target not in self._in_order:
+            return next(iter(timers.values()))
+        ordered = self._ordered(target)
+        return ordered[0] if ordered else None
+
+    def _ordered(self, target: int) -> list[Timer]:
+        if target not in self._in_order:
+            self._in_order[target] = sorted(self._of(target).values(), key=_position_of)
+        return self._in_order[target]
+
+    def let_overtake(self, timer: Timer) -> None:
+        """Leave a timer out of `first`, until its next attempt."""
+        ordered = self._ordered(timer.target)
+        index = bisect_left(ordered, timer.position, key=_position_of)
+        if index < len(ordered) and ordered[index].oid == timer.oid:
+            del ordered[index]
+
     def is_waiting(self, timer: Timer) -> bool:
+        """Whether a timer has begun, or is due behind one that has."""
+        if self.has_begun(timer):
+            return True
+        first = self.first(timer.target)
+        return first is not None and self.has_begun(first) and timer.due <= self._objects.turn.now
+
+    def has_begun(self, timer: Timer) -> bool:
         """Whether a timer has begun, and now waits, borrows or has failed."""
         return timer.oid in self._waiting
 
@@ -314,6 +361,10 @@ class Timers:
         return self._of(target).get(name)
 
     def _index(self, timer: Timer) -> None:
+        if timer.target in self._in_order:
+            if (former := self._by_oid.get(timer.oid)) is not None:
+                self.let_overtake(former)
+            insort(self._in_order[timer.target], timer, key=_position_of)
         self._by_target.setdefault(timer.target, {})[timer.name] = timer
         self._by_oid[timer.oid] = timer
         self._by_partition.setdefault(timer.oid >> 48, set()).add(timer.oid)
@@ -322,6 +373,7 @@ class Timers:
         self._index(timer)
         self._end_wait(timer.oid)
         self._enqueue(timer.due, timer.oid)
+        self.on_change(timer.target)
 
     def _enqueue(self, due: float, oid: int) -> None:
         if self._added is None:
@@ -352,8 +404,12 @@ class Timers:
         if not self._by_partition[partition]:
             del self._by_partition[partition]
         self._end_wait(timer.oid)
+        if timer.target in self._in_order:
+            self.let_overtake(timer)
         del self._by_target[timer.target][timer.name]
         if not self._by_target[timer.target]:
             del self._by_target[timer.target]
+            self._in_order.pop(timer.target, None)
         del self._by_oid[timer.oid]
+        self.on_change(timer.target)
         self._objects.delete(timer.oid, TIMER)

@@ -21,6 +21,7 @@ from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.plain_values import to_plain
 from connserver.protocol.shared_changes import apply
 from connserver.protocol.watch_rooms import WATCH_PREFIX
+from partition.kernel.waiting.verdicts import RETRY_S
 from partition.testing.gateway_checks import check_request
 from partition.testing.world_view import WorldView
 
@@ -81,9 +82,13 @@ class Client:
         """Send a request and return the reply.
 
         What a gateway rejects, such as NUL, NaN or an oversized message, gets the same error here.
-        Raises `TimeoutError` if no reply arrives without advancing the clock.
+        Raises `TimeoutError` if no reply arrives without advancing the clock. Only a wait for a failed
+        timer advances it.
         """
-        return self._take_reply(msg, self._ask(msg, fields, waits=True))
+        number = self._ask(msg, fields, waits=True)
+        while number not in self.replies and self._cluster.awaits_timers:
+            self._cluster.advance(RETRY_S.delay(1))
+        return self._take_reply(msg, number)
 
     def start(self, msg: str, /, **fields: Any) -> Callable[[], dict[str, Any]]:
         """Send a request without waiting, and return a function that gets its reply as `Client.call` does.

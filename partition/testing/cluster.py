@@ -350,6 +350,12 @@ class Cluster:
         self.overlap.wait(is_ready, until)
         return self.now < until
 
+    @property
+    def awaits_timers(self) -> bool:
+        """Whether a request waits for a timer, and only needs time to pass."""
+        queues = (queue for group in self.groups for queue in group.executor.timer_order.queues.values())
+        return not self._leaves_in_flight and any(queue.requests for queue in queues)
+
     def step_clock(self, until: float) -> None:
         """Advance the clock to the next timed work or message, but not beyond `until`, and tick."""
         periods = [every.period_s for every in self.plugins.periodic_tasks.values()]

@@ -273,6 +273,9 @@ class Members:
 
     def _on_leave(self, leave: Leave) -> None:
         room = self._inputs.flush(leave.room)
+        # A player who resigns and leaves at once must still be a member when the call runs.
+        if room and not leave.removed and self._outcomes.executor.wait_behind_requests(room.object, leave):
+            return
         viewer = room.viewers.get(leave.session) if room is not None else None
         # A leave that was delayed past a later join of the same session must not cancel that join.
         if room is not None and viewer is not None and viewer.number <= leave.number:

@@ -26,7 +26,7 @@ from partition.features.worlds.terrain.replicas import Replicas
 from partition.kernel.calls import policy_of
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.arguments import NAME_ARGUMENT
-from partition.kernel.handlers.blocked import DataMissing, MustBorrow
+from partition.kernel.handlers.blocked import DataMissing, MustBorrow, TimersDue
 from partition.kernel.handlers.borrowing import Borrowed, wanted_objects, without_object
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.methods import Method, is_client_call
@@ -171,6 +171,8 @@ class Borrowers:
         if error is not None:
             self._refuse(borrow, error)
             return
+        if self._waits_for_timers(borrow, needed):
+            return
         absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
         if absent or me not in here:
             self._travel(replace(borrow, seen=borrow.seen | here), needed, absent, returns=me in here)
@@ -178,6 +180,30 @@ class Borrowers:
             self._wait(self._keep_granted(borrow, needed), Address(lent[0], here[lent[0]]))
         else:
             self._run(borrow, here)
+
+    def _waits_for_timers(self, borrow: Borrow, needed: dict[int, int]) -> bool:
+        """Let a transaction wait without its loans, or fail, if timers of these objects have to run first."""
+        if borrow.timer is not None:
+            return False  # or two objects whose timers borrow each other would wait forever
+        for oid, body in needed.items():
+            due = self._due_timers(borrow, oid, body)
+            if due is None:
+                continue
+            if due.is_overdue and borrow.is_awaited:
+                self._give_up(borrow, due.problem)
+            else:
+                self._executor.wait(due, replace(self._release(borrow), to=Address(oid, body)))
+            return True
+        return False
+
+    def _due_timers(self, borrow: Borrow, oid: int, body: int) -> TimersDue | None:
+        order = self._executor.timer_order
+        # Only timers from before its start count, or each round trip could find a new one.
+        if borrow.is_awaited and (due := order.obstacle(body, min(borrow.ticket[0], self._turn.now))):
+            return due
+        if oid == borrow.call.target and not borrow.copies and not self._executor.has_waited_at(body):
+            return order.earlier_request(body)
+        return None
 
     def _refusal(self, borrow: Borrow, needed: dict[int, int]) -> ClientError | None:
         """Return why these objects cannot be borrowed, or raise _Unreadable."""

@@ -30,6 +30,10 @@ class DataMissing(Blocked):
         self.is_overdue = is_overdue
 
 
+class TimersDue(DataMissing):
+    """The object is not up to date, because timers that were due before the request have yet to run."""
+
+
 class Participant(Protocol):
     """State outside the store that a running handler has used, and that commits with its transaction."""
 

@@ -35,9 +35,10 @@ class OnFailure(Enum):
 
 
 class Policy(Struct, frozen=True, eq=False):
-    """How a handler runs. The first three rules are those of its `family`, unless it has a `reason`.
+    """How a handler runs. The first four rules are those of its `family`, unless it has a `reason`.
 
     * `stale_reads`: it sees lent objects as they were before the loan, unless it has a durable result.
+    * `follows_timers`: the due timers of its object run first.
     * `handlers`: what the manual calls the handlers of a family or of an exception.
 
     The rest describes the caller, and does not decide whether work survives:
@@ -55,6 +56,7 @@ class Policy(Struct, frozen=True, eq=False):
     when_blocked: WhenBlocked
     on_failure: OnFailure
     stale_reads: bool = False
+    follows_timers: bool = False
     handlers: str = ""
     reason: str = ""
     can_restart: bool = False
@@ -84,16 +86,23 @@ REQUEST: Final = Policy(
     handlers="Methods of users, rooms and avatars; HTTP routes; the hooks of a join: a room's `on_create`, "
     "`on_join` and `on_watch`, and an avatar's `on_spawn` and `on_join`",
     from_client=True,
+    follows_timers=True,
 )
 USER_METHOD: Final = replace(REQUEST, can_restart=True, is_resent=True)
 AVATAR_METHOD: Final = replace(REQUEST, can_restart=True, is_stored=True)
 HTTP_ROUTE: Final = replace(REQUEST, is_resent=True)
-ROOM_JOIN: Final = replace(REQUEST, admits=True)
+ROOM_JOIN: Final = _exception(
+    replace(REQUEST, admits=True),
+    "The hooks of a join",
+    "Matchmaking must not wait for one room.",
+    follows_timers=False,
+)
 AVATAR_JOIN: Final = replace(ROOM_JOIN, from_client=False, is_stored=True)
 FAST_AVATAR_METHOD: Final = _exception(
     AVATAR_METHOD,
     "An avatar's `fast` method, called as a request",
     "It sees the same as when it is sent as an input.",
+    follows_timers=False,
     stale_reads=True,
 )
 

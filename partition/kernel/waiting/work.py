@@ -150,12 +150,14 @@ class Waiter(StoredRecord):
     """A packed operation that waits for the object `body`, in its partition.
 
     With 0, it is postponed or has had a `failure`. The previous release resumes both when it loads them.
+    `timers_of` is the object for whose timers it is postponed, or 0.
     """
 
     KIND: ClassVar[str] = "cs.waiting"
     body: int
     operation: bytes
     failure: Failure | None = None
+    timers_of: int = 0
 
 
 class Waiters:
@@ -165,10 +167,10 @@ class Waiters:
         self.objects = objects
         self._router = router
 
-    def add(self, partition: int, operation: Operation, body: int = 0) -> int:
+    def add(self, partition: int, operation: Operation, body: int = 0, *, timers_of: int = 0) -> int:
         """Store an operation, and return the ID of its record."""
         record = self.objects.allocate(partition)
-        self.objects.put(record, Waiter(body, pack_record(operation)))
+        self.objects.put(record, Waiter(body, pack_record(operation), timers_of=timers_of))
         return record
 
     def resume(self, record: int, guard: CrashGuard, failures: int = 0) -> None:

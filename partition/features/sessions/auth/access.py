@@ -26,6 +26,9 @@ def call_user_method(
     method = outcomes.dispatcher.plugins.methods.get(name)
     if method is None:
         return Outcome(error=ClientError("unknown_method", f"there is no method {name}"))
+    # Before the rate limit counts the call, or its second attempt would count again.
+    if method.rate_hz and (due := outcomes.executor.hold_for_timers(caller.user)):
+        return Outcome(error=due)
     if (method.roles or method.rate_hz or method.guard) and (
         error := refusal_of(outcomes, method, caller, now)
     ):

@@ -16,6 +16,7 @@ from tests.simulation.swarm.features.promises import Promises
 from tests.simulation.swarm.features.realm import Realm
 from tests.simulation.swarm.features.rooms import Rooms
 from tests.simulation.swarm.features.sessions import Sessions
+from tests.simulation.swarm.features.sieges import Sieges
 from tests.simulation.swarm.features.trades import Trades
 from tests.simulation.swarm.features.undo import Undo
 from tests.simulation.swarm.features.updates import Updates
@@ -40,6 +41,7 @@ FEATURES = (
     Rooms,
     Guilds,
     Villages,
+    Sieges,
     Undo,
 )
 

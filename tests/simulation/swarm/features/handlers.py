@@ -69,6 +69,8 @@ class Handlers(Feature):
         if method.name.endswith("close_for_maintenance"):  # a failing gate would keep the others from running
             return
         self.world.note(f"{Process.current.name} ran {method.name} {method.version}")
+        if method.name.endswith("land_attack"):  # a parked timer may be overtaken
+            return
         is_servers = "._cs_" in method.name
         # A decision that cannot be applied again is only listed, and these handlers run no code of the game.
         restores_access = method.name.startswith(("swarm.account.restore-", "swarm.moderation.restore-"))

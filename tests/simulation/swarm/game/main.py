@@ -11,6 +11,7 @@ from . import (
     promises,
     realm,
     rooms,
+    sieges,
     trades,
     updates,
     villages,

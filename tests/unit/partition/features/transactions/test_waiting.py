@@ -52,14 +52,14 @@ def test_calls_timers_and_hooks_wait_in_order_through_a_restart():
     assert world.fields(bob)["log"] == [f"{text} with 9" for text in ("join", "leave", "a", "b", "timer")]
 
 
-def test_a_waiting_timer_can_still_be_cancelled():
+def test_a_request_cannot_cancel_a_timer_that_has_come_due_during_a_loan():
     world, ann, bob = start()
     plain(bob, lambda ctx, me: ctx.timer("t").set(market.note, after_s=0.1, text="timer"))
     SCRIPTS["plain"] = lambda ctx, me: ctx.timer("t").cancel()
     with lent(world, ann, bob):
         bob.start("market.plain")
         world.advance(0.2)
-    assert world.fields(bob)["log"] == []
+    assert world.fields(bob)["log"] == ["timer with 9"]
 
 
 def test_a_then_waits():

@@ -136,6 +136,14 @@ class Match(RoomObject):
         attempt("on_end")
 
 
+CALLED = []
+
+
+@plugin.internal
+def run_called(ctx: Context, me: Player) -> None:
+    CALLED[0](ctx, me)
+
+
 class Game:
     def __init__(self):
         self.world = assembled_world([plugin], 2)
@@ -145,6 +153,11 @@ class Game:
     def do(self, script, client=None):
         SCRIPT[:] = [lambda ctx, me: script(ctx, me) and None]
         return (client or self.ann).call("game.run")
+
+    def do_in_call(self, script):
+        """Run a script on Ann in a call that nothing awaits, which does not wait for her timers."""
+        CALLED[:] = [script]
+        self.do(lambda ctx, me: ctx.call(self.ann.oid, run_called), login_in(self.world, 0, "eve"))
 
     def set(self, callback, **options):
         return self.do(lambda ctx, me: ctx.timer("t").set(callback, **options))
@@ -188,9 +201,12 @@ def test_a_backlog_of_timers_drains_in_linear_time(game):
 def test_a_burst_of_failing_timers_makes_way_for_other_timers(game):
     FAULTS["earn"] = KeyError
     game.do(lambda ctx, me: [ctx.timer(f"t{n}").set(earn, after_s=1) for n in range(200)])
+    eve = login_in(game.world, 0, "eve")
+    game.do(lambda ctx, me: ctx.timer("t").set(last_round, after_s=1.01), eve)
     game.set(last_round, after_s=1.01)
-    assert (game.gold_after(1.1), RUNS["earn"]) == (1, 30)
-    game.world.advance(1)
+    game.world.advance(1.1)
+    assert game.world.fields(eve)["gold"] == 1 and RUNS["earn"] <= 30
+    assert game.gold_after(2) == 1
     assert len(game.parked) == 200
 
 
@@ -269,7 +285,7 @@ def test_a_failed_timer_can_be_cancelled_or_replaced(game, fault, is_replaced):
     FAULTS["earn"] = fault
     game.set(earn, after_s=1)
     game.world.advance(1.1)
-    game.do(
+    game.do_in_call(
         lambda ctx, me: (
             ctx.timer("t").set(earn, after_s=5, gold=7) if is_replaced else ctx.timer("t").cancel()
         )
@@ -283,7 +299,7 @@ def test_a_timer_can_be_cancelled_while_it_borrows(game):
     game.set(tax, after_s=1, payer=game.bob.oid)
     with game.world.hold(1):
         game.world.advance(1.1)
-        game.do(lambda ctx, me: ctx.timer("t").cancel())
+        game.do_in_call(lambda ctx, me: ctx.timer("t").cancel())
     assert game.gold_after(5) == 0
 
 

@@ -9,7 +9,13 @@ from partition.kernel.waiting.verdicts import Cause, Verdict, decide
 
 def test_a_policy_has_a_reason_exactly_if_it_departs_from_its_family():
     def rules(policy):
-        return policy.family, policy.when_blocked, policy.on_failure, policy.stale_reads
+        return (
+            policy.family,
+            policy.when_blocked,
+            policy.on_failure,
+            policy.stale_reads,
+            policy.follows_timers,
+        )
 
     for name, policy in vars(policies).items():
         if isinstance(policy, policies.Policy):

@@ -1,0 +1,45 @@
+"""Castles whose timers borrow each other. Each knows which attacks have yet to land."""
+
+from connserver import Context, Object, Ref, Reply, method
+
+from .ledger import Player, plugin
+
+
+@plugin.kind("castle")
+class Castle(Object):
+    attacks: dict[str, float] = {}
+    victories: int = 0
+
+    @method("sieges.attack", create=True)
+    def attack(self, ctx: Context, attacker: Ref["Castle"], key: str, dice: int) -> None:
+        for wave in range(4):
+            name = f"{key}.{wave}"
+            due = self.attacks[name] = ctx.now + 0.05 + (dice >> 2 * wave) % 4 / 200
+            borrowed = attacker if wave % 2 else None
+            ctx.timer(name).set(land_attack, at=due, attacker=borrowed, name=name)
+
+
+@plugin.internal
+def land_attack(ctx: Context, me: Castle, attacker: Castle | None, name: str) -> None:
+    due = me.attacks.pop(name)
+    assert all(due <= other for other in me.attacks.values()), f"a timer has overtaken another: {name}"
+    if attacker is not None:
+        attacker.victories += 1
+
+
+@plugin.method("sieges.dodge")
+def dodge(ctx: Context, me: Player, castle: Ref[Castle], rival: Ref[Castle] | None) -> Reply:
+    if rival is None:
+        return ctx.call(castle, inspect_castle, sent=ctx.now, missing_ok=True)
+    return ctx.call(castle, inspect_rival, rival=rival, sent=ctx.now, missing_ok=True)
+
+
+@plugin.internal
+def inspect_castle(ctx: Context, me: Castle, sent: float) -> None:
+    assert all(due >= min(sent, ctx.now) for due in me.attacks.values()), "a request has overtaken a timer"
+
+
+@plugin.internal
+def inspect_rival(ctx: Context, me: Castle, rival: Castle, sent: float) -> None:
+    inspect_castle(ctx, me, sent)
+    inspect_castle(ctx, rival, sent)
