@@ -134,6 +134,7 @@ class Executor:
     def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
         """Run a handler. Returns None if it will be repeated through `again`."""
         if not invocation.policy.stale_reads and (due := self._due_timers(invocation, again)):
+            invocation.partition = partition_of(due.oid)
             return None if self._block(invocation, due, again) else Outcome(error=due)
         if self._order.queues and self.queue(invocation, again):
             return None
