@@ -170,7 +170,8 @@ class Chat(Moderation):
         channel, text = self._channel(ctx, room), visible_text(text)
         self._check_length(text, self._max_input)
         text = approved_text(self.check, self.check(ctx, text))
-        require_consent(self.check_speech, self.check_speech(ctx, me, text))  # type: ignore[func-returns-value]
+        verdict = self.check_speech(ctx, me, text)  # type: ignore[func-returns-value]
+        require_consent(self.check_speech, verdict, ctx, self.plugin.rules)
         return ctx.call(channel, self._post, text=self._blocked_words.mask(text))
 
     def _check_length(self, text: str, limit: int) -> None:

@@ -176,9 +176,8 @@ class Profiles(Part):
             ctx.objects.delete(card)
 
     def of(self, ctx: Context, me: Any) -> dict[str, str]:
-        """Return a user's `name` and `picture`, from a handler running on that user's object, `me`."""
-        ctx.refuse_borrowed(me, "Profiles.of")
-        return self._profile(ctx, me)
+        """Return the `name` and `picture` of a user on whom the handler runs, or whom it borrows."""
+        return ctx._read_user(me, self._show)
 
     def check(self, ctx: Context, name: str) -> str:
         """Validate a requested display name and return the name to use, or raise `Refused`.

@@ -401,6 +401,10 @@ class Context(ABC):
         """
         raise NotImplementedError
 
+    def _read_user(self, user: Object, reader: Callable[[Context, Object], dict[str, Any]]) -> dict[str, Any]:
+        """For built-in parts: the result of a read-only internal method of a user, who may be borrowed."""
+        return reader(self, user)
+
     def _stopped_s(self, since: float) -> float:
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0

@@ -16,6 +16,9 @@ class Rule(Enum):
     NONE_STAYS_NONE = "a kind's conversion with `str`, `int` or `float` leaves None as it is"
     WATCHED_USERS = "`on_watch` in the kind of users lets other players watch their shared fields"
     GUESTS_ONLY = "the name of a private room does not replace its invitation code"
+    SAME_KIND_OF_USERS = "an update stops if it would change the kind of users"
+    SERVER_FILLS_CALLER = "the server fills `caller` in every method, and no client can send it"
+    STRICT_CHECKS = "an access check allows only by returning None or True"
 
 
 RULES: Final[dict[int, tuple[Rule, ...]]] = {
@@ -26,6 +29,9 @@ RULES: Final[dict[int, tuple[Rule, ...]]] = {
         Rule.NONE_STAYS_NONE,
         Rule.WATCHED_USERS,
         Rule.GUESTS_ONLY,
+        Rule.SAME_KIND_OF_USERS,
+        Rule.SERVER_FILLS_CALLER,
+        Rule.STRICT_CHECKS,
     ),
 }
 """The rules of each edition. Those of a released edition never change."""

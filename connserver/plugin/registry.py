@@ -147,7 +147,8 @@ class Plugin:
         * `index`: fields to index, which makes `ctx.objects.where` and `query` on them fast.
         * `unique`: fields whose values must be unique among the objects of this kind within one partition.
           Duplicates that were stored before the field became unique stay until they are changed.
-          None is exempt. A duplicate is rejected with the error `conflict`.
+          None is exempt. A duplicate is rejected with the error `conflict`. For nicknames, see
+          [Unique values](objects.md#unique-values).
         * `search`: the fields by which `ctx.objects.search` finds objects in the whole cluster, such as
           `["price", "card.design"]`. A tuple of fields adds a [compound index](queries.md#cost-of-a-search).
         * `undo`: how `cs-cluster undo` treats objects of this kind. `"reverse"` reverses their changes.
@@ -368,6 +369,8 @@ class Plugin:
         after_commit: bool = False,
     ) -> F | Callable[[F], F]:
         """Declare an internal method, which plugins can call but clients cannot.
+
+        The `(self, ctx, …)` methods of a kind are internal methods without this decorator.
 
         Internal methods are invoked with `ctx.call`, as a `then` continuation, or by a timer. With
         `create=True`, calling the method on a named object that does not exist (see `ctx.objects.named`)

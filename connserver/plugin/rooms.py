@@ -255,7 +255,8 @@ def method(
 
     In a room it is `def steer(self, ctx, member, dx: int)`, and the client names the room in `room`.
     In [other kinds](objects.md) it is `def bid(self, ctx, caller: Player, gold: int)`, and the client names
-    the object in a field that is called like the kind. The optional `caller` borrows the player who calls.
+    the object in a field that is called like the kind. In every class, the optional
+    [`caller`](objects.md#the-caller) borrows the player who calls.
 
     * `roles`, `rate_hz`, `guard`, `gated`, `payment`: as in `@plugin.method`.
     * `target`: another name for the object's field, or a function that returns the object's name or `Ref`,

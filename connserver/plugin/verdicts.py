@@ -1,45 +1,68 @@
 """The rule for what a *check* returns: a handler or callback that decides about access.
 
-A check refuses by raising `Refused`. A result that is evidently meant as a refusal must not allow either.
-Other results do, because games return None, True or whatever their last call gave them.
+A check refuses by raising `Refused`. With `Rule.STRICT_CHECKS`, it allows only by returning None or True.
+Without that rule, any result allows that is not evidently meant as a refusal, because released games return
+whatever their last call gave them.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
+from weakref import WeakSet
 
 from connserver.errors import AdvisesAsking, ClientError, Refused
+from connserver.plugin.context import Context
+from connserver.plugin.editions import NEWEST, Rule
 from connserver.plugin.http import HttpResponse
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.unfinished import finished
 
-T = TypeVar("T")
-
 NOT_ALLOWED: Final = "not_allowed"
 """The code of a refusal for which the game has given none."""
 
+_warned: Final[WeakSet[Callable[..., Any]]] = WeakSet()
 
-def require_consent(check: Callable[..., Any], result: T) -> T:
-    """Return the result of `check` if it allows. Raise its refusal, or TypeError if it decides nothing."""
+
+def require_consent(check: Callable[..., Any], result: object, ctx: Context, rules: Container[Rule]) -> None:
+    """Raise the refusal of `check`, or TypeError if its result decides nothing by its plugin's `rules`."""
+    raise_evident_refusal(check, result)
+    value = result.value if isinstance(result, Result) else result
+    if value is None or _is_boolean(value):
+        return
+    problem = f"{_name_of(check)} returned a value of type {type(value).__name__}"
+    if Rule.STRICT_CHECKS in rules:
+        if not value:
+            raise _not_allowed()
+        raise TypeError(f"{problem}; return None or True to allow, and raise Refused to refuse")
+    function = getattr(check, "__func__", check)
+    if function not in _warned:
+        _warned.add(function)
+        ctx.log.warning(
+            f"{problem}, which lets the player in even if it is empty, 0 or a notice; raise Refused to "
+            f"refuse, and declare Plugin(…, edition={NEWEST}), in which only None and True allow"
+        )
+
+
+def raise_evident_refusal(check: Callable[..., Any], result: object) -> None:
+    """Raise what a result means in every edition: a refusal, or TypeError if it cannot be a decision."""
     raise_returned_error(result)
     value = result.value if isinstance(result, Result) else result
     is_predicate = _is_predicate(check)
     if _says_no(value) or (is_predicate and not value):
-        raise Refused(NOT_ALLOWED, "the game does not allow this")
+        raise _not_allowed()
     if isinstance(value, Reply):
         problem = f"{_name_of(check)} returned a Reply, but it decides at once and cannot wait for one"
         raise TypeError(AdvisesAsking(f"{problem}; decide from the user's own objects"))
     if is_predicate and value != 1:  # True, also as an integer or from NumPy
         raise TypeError(f"{_name_of(check)} returned a {type(value).__name__}; return True or False")
-    return result
 
 
 def approved_text(check: Callable[..., Any], result: object) -> str:
     """Like `require_consent`, for a filter that returns the string to publish."""
-    require_consent(check, result)
+    raise_evident_refusal(check, result)
     if not isinstance(result, str):
         raise TypeError(f"{_name_of(check)} must return the string to publish, or raise Refused")
     return result
@@ -70,7 +93,15 @@ def _says_no(value: object) -> bool:
             return bool(error)
         case HttpResponse(status=status) | (HTTPStatus() as status):
             return status >= HTTPStatus.BAD_REQUEST
-    return type(value).__name__ in ("bool", "bool_") and not value  # NumPy has a class of its own
+    return _is_boolean(value) and not value
+
+
+def _is_boolean(value: object) -> bool:
+    return type(value).__name__ in ("bool", "bool_")  # NumPy has a class of its own
+
+
+def _not_allowed() -> Refused:
+    return Refused(NOT_ALLOWED, "the game does not allow this")
 
 
 def _is_predicate(check: Callable[..., Any]) -> bool:

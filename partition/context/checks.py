@@ -6,10 +6,11 @@ kind has a `Remedy` that replaces such advice. `connserver.plugin.verdicts` judg
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple
 
 from connserver.errors import AdvisesAsking, AdvisesCall
+from connserver.plugin.editions import NEWEST, RULES, Rule
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.verdicts import require_consent
 from partition.context.context import RunContext
@@ -59,8 +60,16 @@ def with_remedy(function: Callable[..., Any], remedy: Remedy) -> Callable[..., A
     return run
 
 
-def as_check(function: Callable[..., Any], remedy: Remedy, *, can_commit: bool = False) -> Callable[..., Any]:
+def as_check(
+    function: Callable[..., Any],
+    remedy: Remedy,
+    rules: Container[Rule] = RULES[NEWEST],
+    *,
+    can_commit: bool = False,
+) -> Callable[..., Any]:
     """Return the function, made to raise the refusals that it returns.
+
+    `rules` are those of its plugin. A sort of check that no released game has can omit them.
 
     With `can_commit`, a failed `Result` is left to the dispatcher, which refuses but keeps the handler's
     changes, such as a count of wrong passwords.
@@ -68,12 +77,13 @@ def as_check(function: Callable[..., Any], remedy: Remedy, *, can_commit: bool =
 
     def check(*positional: Any, **keywords: Any) -> Any:
         result = function(*positional, **keywords)
-        if isinstance(result, Reply) and any(
-            isinstance(each, RunContext) and each.only_notifies(result) for each in positional
-        ):
+        if can_commit and isinstance(result, Result) and not result.ok:
+            return result
+        context = positional[0] if isinstance(positional[0], RunContext) else positional[1]
+        if isinstance(result, Reply) and Rule.STRICT_CHECKS not in rules and context.only_notifies(result):
             return None
-        is_kept = can_commit and isinstance(result, Result) and not result.ok
-        return result if is_kept else require_consent(function, result)
+        require_consent(function, result, context, rules)
+        return result
 
     return with_remedy(check, remedy)
 

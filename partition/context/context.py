@@ -7,7 +7,7 @@ the traceback of an error points to the plugin's line.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import isnan
 from random import Random
 from typing import Any, TypeVar, cast
@@ -68,6 +68,7 @@ from partition.declared.plugin_table import PluginTable, take_option
 from partition.declared.world_table import StateKind
 from partition.kernel.handlers.ancestry import Descendants, ancestry_of_run
 from partition.kernel.handlers.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
+from partition.kernel.handlers.blocked import MustRead
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.effects import (
     Background,
@@ -286,11 +287,29 @@ class RunContext(Context):
                 )
             )
 
+    def _read_user(self, user: Object, reader: Callable[[Context, Object], dict[str, Any]]) -> dict[str, Any]:
+        transaction = self.transaction
+        if user.oid not in transaction.borrowed:
+            return reader(self, user)
+        name = self.plugins.internal_of(reader).name
+        if not is_user(user):
+            raise TypeError(f"{name} needs a user object, not a {type(user).__name__}; borrow the user")
+        if self.level < FeatureLevel.RESTORES:
+            self.refuse_borrowed(user, f"until the server's upgrade is finished, {name}")
+        readings = transaction.readings[user.oid] if transaction.readings else {}
+        if name not in readings:
+            transaction.missing_reading = MustRead(user.oid, name)
+            raise transaction.missing_reading
+        return dict(readings[name])
+
     def internal_method(self, callback: Callback) -> Method:
-        """Return the method for work that is stored. Raises TypeError, or Refused during an upgrade."""
+        """Return the method for work that is stored. Raises TypeError if a worker may not know it."""
         method = self._environment.plugins.internal_of(callback)
-        if method.level:
-            self.require_level(method.level)
+        if method.level and self.level < method.level:
+            # Not Refused, which would end a timer's handler for good instead of parking it.
+            raise TypeError(
+                f"the previous release cannot call {method.name}; run `cs-cluster upgrade --finish` first"
+            )
         return method
 
     def plain_method(self, callback: Callback) -> Method:
@@ -457,7 +476,7 @@ class RunContext(Context):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
         self.require_level(FeatureLevel.PRIVACY)
 
-    def require_level(self, level: int) -> None:
+    def require_level(self, level: FeatureLevel) -> None:
         """Raise Refused until an upgrade to this feature level is finished."""
         if self.level < level:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")

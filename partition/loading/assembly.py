@@ -37,9 +37,11 @@ from partition.features.sessions.deletion_handlers import with_last_fields
 from partition.kernel.handlers.borrowing import cannot_borrow
 from partition.kernel.handlers.log_attribution import log_as
 from partition.kernel.handlers.methods import BackgroundFunction, DurableFunction, Method
+from partition.loading.callers import reserve_callers
 from partition.loading.class_methods import ClassMethods, base_of, with_options
 from partition.loading.gate_assembly import gate_method
 from partition.loading.http_assembly import add_http
+from partition.loading.idle_declarations import warn_of_idle_declarations
 from partition.loading.kind_assembly import (
     add_kind,
     add_migrations_down,
@@ -144,6 +146,8 @@ def _build(
         for declared in plugin.kinds:
             if base_of(declared.cls) is Object:
                 ClassMethods(declared.cls, plugin, table).add_internals()
+        warn_of_idle_declarations(plugin, table)
+    reserve_callers(table)
     _check_namesakes(table)
     table.deletions[:] = [with_last_fields(method, table) for method in table.deletions]
     _check_borrowing(table)
@@ -193,7 +197,7 @@ class _Callbacks:
                 self._about_user(deletion, deletion.function, "an on_delete callback")
             )
         for admission in self._plugin.admissions:
-            function = as_check(admission.function, IN_LOGIN, can_commit=True)
+            function = as_check(admission.function, IN_LOGIN, self._plugin.rules, can_commit=True)
             self._table.admissions.append(self._about_user(admission, function, "an admit callback"))
         for profile in self._plugin.profiles:
             hook = self._hook(profile, "@plugin.profile")
@@ -204,7 +208,7 @@ class _Callbacks:
             self._table.exports.append(self._hook(export, "@plugin.on_export"))
         for guard in self._plugin.guards:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
-            checker = replace(checker, function=as_check(guard.function, IN_GUARD))
+            checker = replace(checker, function=as_check(guard.function, IN_GUARD, self._plugin.rules))
             self._table.guards.setdefault(guard.topic, []).append(checker)
         self._table.gates += [gate_method(gate, self._plugin) for gate in self._plugin.gates]
         for background in self._plugin.backgrounds:

@@ -149,13 +149,20 @@ class ClassMethods:
         return attribute in (*HOOKS, "on_start") and hasattr(base, attribute)
 
     def _is_candidate(self, attribute: str, function: Callable[..., Any]) -> bool:
-        owner = self._owners(attribute)[0]
-        if self._base is RoomObject:
-            # Released rooms may have another name for `ctx`.
-            return owner not in RoomObject.__mro__ and vars(owner)[attribute] is function
-        if self._base is Object and is_server_code(function):
-            return False  # built-in parts declare theirs, because a stored name can never change
+        if self._is_new(attribute):
+            if is_server_code(function):
+                return False  # built-in parts declare theirs, because a stored name can never change
+        elif self._base is RoomObject:
+            # Released rooms may have another name for `ctx`. Only a static method differs from its attribute.
+            return vars(self._owners(attribute)[0])[attribute] is function
         return list(parameters_of(function))[1:2] == ["ctx"]
+
+    def _is_new(self, attribute: str) -> bool:
+        """Whether release 0.7.0 cannot call a method. Such a one must not displace any that it can call."""
+        if self._base is RoomObject:
+            order = self._cls.__mro__
+            return order.index(self._owners(attribute)[0]) >= order.index(RoomObject)
+        return self._base is Object
 
     def _internal(self, attribute: str) -> Method:
         kind = self._table.kinds.of_class(self._cls)
@@ -166,7 +173,7 @@ class ClassMethods:
             payment=isinstance(declared, ClientOptions) and declared.payment,
             signature=replace(method.signature, me=self._class_of_targets(attribute)),
             create=self._base is Instance and attribute in CREATING,
-            level=FeatureLevel.RESTORES if self._base is Object else 0,
+            level=FeatureLevel.RESTORES if self._is_new(attribute) else 0,
         )
 
     def _class_of_targets(self, attribute: str) -> type[Object]:
@@ -193,16 +200,17 @@ class ClassMethods:
             del functions[1:]  # it cannot stand for the functions that it overrides
         for function in filter(inspect.isfunction, functions):
             known = table.by_function.setdefault(function, method)
-            # An earlier ordinary kind overrides it, perhaps with optional parameters that this one lacks.
-            if known.level and known.unbound is not function and method.unbound is function:
+            # An earlier kind may override it, with optional parameters that this one lacks.
+            is_closer = method.unbound is function and known.unbound is not function
+            if known.level and (is_closer or not method.level):
                 table.by_function[function] = method
 
     def _is_taken(self, method: Method) -> bool:
         """Whether stored work with a method's name means another function."""
         if other := self._table.internals.get(method.name):
             return not other.attribute
-        # In other classes, the rename is refused. Here, released games may have kept a helper of that name.
-        return self._base is Object and method.name in former_method_names(self._plugin)
+        # Otherwise the rename is refused, but a released game may have kept a helper of that name.
+        return method.level > 0 and method.name in former_method_names(self._plugin)
 
     def _owners(self, attribute: str) -> list[type]:
         """Return the classes that define an attribute, nearest first."""

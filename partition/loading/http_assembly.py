@@ -12,7 +12,7 @@ from connserver.plugin.context import Context
 from connserver.plugin.http import KEY_HEADER, HttpDeclaration, HttpRequest
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
-from connserver.plugin.verdicts import require_consent
+from connserver.plugin.verdicts import raise_evident_refusal
 from connserver.protocol.model import is_text
 from connserver.protocol.objects import Object
 from partition.declared.plugin_table import HttpRoute, PluginTable
@@ -107,7 +107,7 @@ def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], 
                 invalid = next(character for character in value if not is_text(character))
                 raise ClientError("bad_argument", f"{what} must not contain U+{ord(invalid):04X}")
             raise ClientError("bad_argument", f"{what} must be a number or a non-empty string")
-        require_consent(selector, value)
+        raise_evident_refusal(selector, value)
         raise TypeError(f"{declared.name}: `{role}` must return a string or a number, not {value!r}")
 
     def choose(ctx: Context, request: TrackedRequest) -> dict[str, str]:

@@ -64,7 +64,7 @@ def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
             report(
                 callback.source,
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; move it "
-                "out, as (ctx, me, …), or write @method(…) if clients may call it; in a room, @every(…), or "
+                "out, as (ctx, me, …), or write @method(…) if clients may call it, @every(…) in a room, or "
                 "nothing for timers and calls",
             )
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import asdict, replace
 
@@ -22,7 +22,6 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import DECLARED, ClassMethodDeclaration, RoomObject
 from connserver.plugin.state import GameState
-from connserver.protocol.annotations import Primitive
 from connserver.protocol.ids import is_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
 from connserver.protocol.names import is_displayable
@@ -36,14 +35,12 @@ from partition.kernel.handlers.arguments import NAME_ARGUMENT, Parameter, Signat
 from partition.kernel.handlers.effects import Call
 from partition.kernel.handlers.methods import Method
 from partition.kernel.handlers.missing_objects import MAX_NAME_CHARS
+from partition.loading.callers import CALLER, class_of_caller
 from partition.loading.class_methods import ClassMethods
 from partition.loading.kind_assembly import require_defaults
 from partition.loading.room_assembly import refuse_taken
 from partition.loading.signatures import read_signature
 from partition.objects.schema.kinds import Kind
-
-CALLER: Final = "caller"
-"""The parameter that borrows the calling user or avatar."""
 
 
 class _Target(NamedTuple):
@@ -155,8 +152,6 @@ class _ObjectMethod:
                 f"it would run on every {cls.__name__}; declare it in a subclass of Object from which only "
                 "the kinds with this method inherit"
             )
-        if self._caller and not (self._caller.borrowed and self._caller.declared == Primitive("reference")):
-            self._refuse(f"annotate `{CALLER}` with the class of users or of an avatar, or use ctx.user")
         if declared.create:
             is_users = cls is table.kind_of_user().cls
             if is_users or len(self._kinds) > 1 or issubclass(cls, Entity | GameState | Instance):
@@ -172,8 +167,8 @@ class _ObjectMethod:
         if not self._caller:
             self._refuse_lookalikes(players.values())
         wanted = {target.me}
-        if self._caller and self._caller.borrowed:
-            wanted.add(self._caller.borrowed)
+        if self._caller:
+            wanted.add(class_of_caller(self._method, self._caller))
         wanted.discard(Object)
         if not wanted and issubclass(self._cls, Entity):
             wanted = {players[table.entities[self._kinds[0].cls].declared.world.name]}

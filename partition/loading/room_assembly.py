@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from connserver.plugin.editions import Rule
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import FALLBACK, HOOKS, RoomDeclaration, has_hook, have_common_method
 from connserver.plugin.rooms import RoomObject
@@ -32,7 +33,7 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
     why = f"rooms of kind {declared.name} are created when a user joins"
     require_defaults(kind, declared.source, why, given=declared.by)
     loader = ClassMethods(declared.cls, plugin, table)
-    builder = _Hooks(declared, loader)
+    builder = _Hooks(declared, loader, plugin.rules)
     methods = loader.client_methods(declared.name)
     for name, method in methods.items():
         refuse_taken(name, method.source, table, declared.cls)
@@ -120,7 +121,8 @@ def _refuse_parameters(method: Method, source: SourceLine, expected: str) -> Non
 class _Hooks:
     """Makes the handlers that the server calls in one kind of room."""
 
-    def __init__(self, declared: RoomDeclaration, loader: ClassMethods) -> None:
+    def __init__(self, declared: RoomDeclaration, loader: ClassMethods, rules: tuple[Rule, ...]) -> None:
+        self._rules = rules
         self._declared = declared
         self._loader = loader
 
@@ -134,7 +136,7 @@ class _Hooks:
         source = source_of(function)
         callback = self.handler(f"{self._declared.name}.{hook}", function, member=member)
         if hook in WITH_ARGUMENTS:
-            return _deciding(callback, function)
+            return self._deciding(callback, function)
         _refuse_parameters(callback, source, "(self, ctx, member)" if member else "(self, ctx)")
         return callback
 
@@ -143,7 +145,8 @@ class _Hooks:
         cls = cast(Any, self._declared.cls)
         on_create, on_join = cls.on_create, cls.on_join if has_hook(cls, "on_join") else _accept
         # A refusal leaves no room that could keep their changes.
-        check_creation, check_join = as_check(on_create, IN_ROOM_JOIN), as_check(on_join, IN_ROOM_JOIN)
+        check_creation = as_check(on_create, IN_ROOM_JOIN, self._rules)
+        check_join = as_check(on_join, IN_ROOM_JOIN, self._rules)
 
         def join(ctx: Any, me: Any, member: Any, *positional: Any, **keywords: Any) -> None:
             check_creation(me, ctx)
@@ -151,9 +154,9 @@ class _Hooks:
 
         callback = self.handler(f"{self._declared.name}.on_join", on_join, member=True)
         callback = replace(callback, signature=replace(callback.signature, also=self._declared.by))
-        return replace(callback, function=join) if create else _deciding(callback, on_join)
+        return replace(callback, function=join) if create else self._deciding(callback, on_join)
 
-
-def _deciding(callback: Method, hook: Callable[..., Any]) -> Method:
-    """Return the callback of a hook that decides who enters an existing room."""
-    return replace(callback, function=context_first(as_check(hook, IN_ROOM_JOIN, can_commit=True)))
+    def _deciding(self, callback: Method, hook: Callable[..., Any]) -> Method:
+        """Return the callback of a hook that decides who enters an existing room."""
+        check = as_check(hook, IN_ROOM_JOIN, self._rules, can_commit=True)
+        return replace(callback, function=context_first(check))

@@ -9,12 +9,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from connserver.errors import AdvisesCall, Refused
+from connserver.errors import AdvisesCall
 from connserver.plugin.editions import NEWEST, Rule
 from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.state import GameState
-from connserver.plugin.verdicts import NOT_ALLOWED
 from connserver.world import Entity, Instance
 from partition.context.checks import Remedy, as_check, require_read_only
 from partition.context.context import RunContext
@@ -93,9 +92,5 @@ def _as_method(hook: Callable[..., Any], kind: Kind, table: PluginTable) -> Meth
 
 def _ask(hook: Callable[..., Any], ctx: RunContext, oid: int) -> None:
     """Run a hook. Its object is not `me`, for whose loan it could have to wait."""
-    result = hook(ctx.transaction.get(oid), ctx)
-    if result is not None and result is not True:
-        if result:
-            raise TypeError(f"on_watch returned a {type(result).__name__}; return True or False")
-        raise Refused(NOT_ALLOWED)
+    hook(ctx.transaction.get(oid), ctx)
     require_read_only(ctx, "on_watch must not change or send anything, because it runs before every update")

@@ -118,7 +118,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     handlers = ClassMethods(cls, plugin, table).add_internals()
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
     if issubclass(cls, Avatar) and "on_join" in hooks:
-        check = as_check(cls.on_join, IN_AVATAR_JOIN, can_commit=True)
+        check = as_check(cls.on_join, IN_AVATAR_JOIN, plugin.rules, can_commit=True)
         hooks["on_join"] = replace(hooks["on_join"], function=context_first(check))
     if issubclass(cls, Avatar):
         # Under the name of the game's handler, for incidents and the list of parked work.

@@ -687,6 +687,8 @@ class Borrow(Operation, tag="borrow"):
     """It cannot run, and only returns to its target to consume its timer or to be parked."""
     missing: int = 0
     """The object whose absence is that `error`, if any."""
+    readings: tuple[str, ...] = ()
+    """The internal methods whose results it needs for each borrowed user."""
 
     @property
     def chunks(self) -> Chunks:

@@ -22,6 +22,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import OR_BORROW, AdvisesAsking, ClientError, WrongPartition
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
 from connserver.protocol.ids import format_oid, named_id, object_id
+from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from partition.objects.live_objects import Entries
 from partition.objects.memory import Demand, MemoryLimit
@@ -75,6 +76,10 @@ class Transaction(Struct, eq=False):
     """The store has changed, or is changing: the transaction cannot be rolled back any more."""
     borrowed: dict[int, Draft | CopyDraft] = msgspec.field(default_factory=dict)
     """By the IDs that callbacks know."""
+    readings: Mapping[int, Mapping[str, Message]] | None = None
+    """What parts have read in the partitions of the borrowed users, by user and internal method."""
+    missing_reading: Blocked | None = None
+    """It was raised in the callback, which must not commit even if it has caught the error."""
     _touched: dict[int, Draft] = msgspec.field(default_factory=dict)
     _created: dict[int, tuple[Kind, Object]] = msgspec.field(default_factory=dict)
     _deleted: dict[int, Draft] = msgspec.field(default_factory=dict)
@@ -425,6 +430,8 @@ class Transaction(Struct, eq=False):
 
     def _check_borrowed(self, known: Parts | None) -> bool:
         """Check the changes of the borrowed objects, and return whether a copy has any."""
+        if self.missing_reading is not None:
+            raise self.missing_reading
         is_edited = False
         for draft in self.borrowed.values():
             if isinstance(draft, CopyDraft):

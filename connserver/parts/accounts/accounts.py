@@ -94,7 +94,6 @@ class Accounts(Part):
 
     def subject(self, ctx: Context, me: Object, provider: str) -> str:
         """Return the player's user ID at a provider, such as their Steam ID, or "" if none is linked."""
-        ctx.refuse_borrowed(me, "Accounts.subject")
         return self._identities.subject(ctx, me, provider)
 
     @part.method("show")

@@ -48,9 +48,13 @@ class Identities(Part):
 
     def subject(self, ctx: Context, me: Object, provider: str) -> str:
         """See `Accounts.subject`."""
-        record = self._records.find(ctx, me.named)
-        linked = reversed(record.identities if record is not None else [])
+        linked = reversed(ctx._read_user(me, self._read_identities)["identities"])
         return next((name.partition(" ")[2] for name in linked if provider_of(name) == provider), "")
+
+    @part.internal("read-identities")
+    def _read_identities(self, ctx: Context, me: Object) -> dict[str, list[str]]:
+        record = self._records.find(ctx, me.named)
+        return {"identities": [] if record is None else list(record.identities)}
 
     @part.method("connect", rate_hz=2)  # `switch` or `move` is a second call
     def _connect(

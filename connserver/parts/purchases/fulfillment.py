@@ -128,7 +128,6 @@ class Fulfillment(part.Part):
 
     def owned(self, ctx: Context, me: Object) -> set[str]:
         """Return the permanent products that a player has."""
-        ctx.refuse_borrowed(me, "Purchases.owns")
         unlocks = filter(self._catalog.is_unlock, self.records(ctx, me.named, state="delivered"))
         return set(map(self._catalog.product_of, self._catalog.in_effect(ctx, me, unlocks)))
 

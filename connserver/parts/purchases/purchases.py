@@ -131,8 +131,17 @@ class Purchases(part.Part):
         super().__init__(plugin, name)
 
     def owns(self, ctx: Context, me: Object, product: str) -> bool:
-        """Return whether the player holds a permanent product from any store: bought, restored or shared."""
-        return self._checkout is not None and product in self._checkout.fulfillment.owned(ctx, me)
+        """Return whether the player holds a permanent product from any store: bought, restored or shared.
+
+        `me` is the user on whom the handler runs, or one whom it borrows, such as `caller`.
+        """
+        return product in ctx._read_user(me, self._read_owned)["products"]
+
+    @part.internal("read-owned")
+    def _read_owned(self, ctx: Context, me: Object) -> dict[str, list[str]]:
+        if self._checkout is None:
+            return {"products": []}
+        return {"products": sorted(self._checkout.fulfillment.owned(ctx, me))}
 
     # A checkout marks only the delivery as a payment.
     @part.method("redeem", gated=False, payment=lambda self: not self._checkout)

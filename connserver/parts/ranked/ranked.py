@@ -215,9 +215,12 @@ class Ranked(Part):
         return cls
 
     def rating(self, ctx: Context, me: Object) -> int:
-        """Return the rating of `me`, the user object that the handler is running on."""
-        ctx.refuse_borrowed(me, "Ranked.rating")
-        return status_of(self._record(ctx, me.named))["rating"]
+        """Return the rating of a user on whom the handler runs, or whom it borrows."""
+        return int(ctx._read_user(me, self._read_rating)["rating"])
+
+    @part.internal("read-rating")
+    def _read_rating(self, ctx: Context, me: Object) -> dict[str, int]:
+        return {"rating": status_of(self._record(ctx, me.named))["rating"]}
 
     # --- searching ---
 

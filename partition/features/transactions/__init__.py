@@ -20,6 +20,7 @@ returns its own loans (wait-die), so there is no deadlock. It keeps its ticket, 
 * `lending`: making copies and applying write-backs.
 * `addresses`: finding an object that may be a moving entity.
 * `chunk_loans`: borrowing the tiles of a world.
+* `readings`: what parts know about a borrowed user.
 * `waits`: what operators see.
 * `recall`: ending the loans that a recovery has orphaned.
 

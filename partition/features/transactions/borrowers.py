@@ -21,12 +21,13 @@ from partition.features.core import Core
 from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.chunk_loans import ChunkLoans, with_chunks
 from partition.features.transactions.lending import Lending, owner_of
+from partition.features.transactions.readings import Readings
 from partition.features.transactions.recall import Recall
 from partition.features.worlds.terrain.replicas import Replicas
 from partition.kernel.calls import policy_of
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.arguments import NAME_ARGUMENT
-from partition.kernel.handlers.blocked import DataMissing, MustBorrow, TimersDue
+from partition.kernel.handlers.blocked import DataMissing, MustBorrow, MustRead, TimersDue
 from partition.kernel.handlers.borrowing import Borrowed, wanted_objects, without_object
 from partition.kernel.handlers.effects import Call, Outcome
 from partition.kernel.handlers.methods import Method, is_client_call
@@ -72,6 +73,7 @@ class Borrowers:
         self._executor = core.executor
         self._timer_runs = core.timer_runs
         self._chunks = ChunkLoans(core, replicas)
+        self._readings = Readings(core)
         self._recall = recall
         self._addresses = Addresses(core)
         self._lending = Lending(core, self._addresses, recall)
@@ -100,6 +102,7 @@ class Borrowers:
             origin=effect.origin,
             is_awaited=is_awaited,
             question=question,
+            readings=self._readings.needed.get(call.method, ()),
         )
         if effect.rerun is not None:
             borrow = replace(
@@ -130,7 +133,10 @@ class Borrowers:
         self._send(borrow, Address(first, here.get(first, 0)))
 
     def _wanted(self, method: Method, borrow: Borrow) -> dict[int, tuple[str, ...]]:
-        wanted = wanted_objects(method, borrow.call.target, borrow.call.arguments, self._dispatcher.plugins)
+        call = borrow.call
+        wanted = wanted_objects(
+            method, call.target, call.caller.user, call.arguments, self._dispatcher.plugins
+        )
         wanted |= {oid: (chunk_kind(name.world),) for oid, name in borrow.chunks.items()}
         # In a common order, transactions queue at their first object instead of restarting each other.
         return dict(sorted(wanted.items()))
@@ -291,9 +297,15 @@ class Borrowers:
         return self._borrow(borrow, [body]) if body in needed.values() and not is_shared_me else borrow
 
     def _borrow(self, borrow: Borrow, bodies: Iterable[int]) -> Borrow:
-        copies = [self._lending.lend(*known, borrow) for known in map(self._read, bodies) if known]
+        copies = [self._lend(*known, borrow) for known in map(self._read, bodies) if known]
         seen = borrow.seen | {copy.oid: copy.image.oid for copy in copies}
         return replace(borrow, copies=[*borrow.copies, *copies], seen=seen)
+
+    def _lend(self, live: Object, kind: Kind, borrow: Borrow) -> Copy:
+        if not borrow.readings:
+            return self._lending.lend(live, kind, borrow)
+        readings = self._readings.take(borrow, live._oid)  # first, because the loan would block them
+        return replace(self._lending.lend(live, kind, borrow), readings=readings)
 
     def _pass_on(self, borrow: Borrow, address: Address) -> None:
         following = self._addresses.following(address)
@@ -370,6 +382,8 @@ class Borrowers:
             self._wait(borrow, at_me, outcome.error.oid)
         elif isinstance(outcome.error, DataMissing) and outcome.error.oid:
             self._postpone(borrow, outcome.error.oid, outcome.error.problem)
+        elif isinstance(outcome.error, MustRead):
+            self._restart_with_reading(borrow, at_me, outcome.error)
         elif isinstance(outcome.error, MustBorrow) and method is not None:
             borrow = with_chunks(self._release(borrow), outcome.error.chunks)
             self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)
@@ -379,6 +393,12 @@ class Borrowers:
                 self._outcomes.save_transients(body)
             self._end(borrow, outcome)
 
+    def _restart_with_reading(self, borrow: Borrow, at_me: Address, needed: MustRead) -> None:
+        if needed.reading in borrow.readings:  # for example, a reload has not reached the user's group yet
+            self._postpone(borrow, needed.oid, f"{needed.reading} cannot read user {format_oid(needed.oid)}")
+        else:
+            self._send(replace(self._release(borrow), readings=(*borrow.readings, needed.reading)), at_me)
+
     def _execute(
         self, borrow: Borrow, body: int, borrowed: Borrowed, error: ClientError | None = None
     ) -> Outcome | None:
@@ -387,6 +407,8 @@ class Borrowers:
         result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
         invocation = self._calls.invocation(call, body, result)
         invocation.borrowed, invocation.error = borrowed, error or invocation.error
+        if borrow.readings:
+            invocation.readings = self._readings.collect(borrow, borrowed)
         if invocation.policy.from_client and invocation.method.room in self._dispatcher.plugins.rooms:
             if (member := self._people.member_at(body, call.caller.session)) is None:
                 reason = f"{invocation.method.name}: no longer a member of the room"

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from operator import attrgetter
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 from msgspec import Struct
 
@@ -54,6 +54,9 @@ NAME_ARGUMENT = "cs.name"
 
 MISSING: Any = object()
 
+Supplied: TypeAlias = Literal["user", "me"]
+"""Which object the server passes as `caller`: the calling user, or the avatar on which the method runs."""
+
 
 class Parameter(Struct, frozen=True):
     """One argument of a callback. `default` is `MISSING` if the argument is required.
@@ -70,6 +73,7 @@ class Parameter(Struct, frozen=True):
     borrowed: builtins.type[Object] | None = None
     codec: Codec | None = None
     declared: Type = Primitive("any")
+    supplied: Supplied | None = None
 
     def convert_stored(self, value: Any) -> Any:
         """Like `convert`, for a value that another version of the plugin may have made."""
@@ -137,7 +141,7 @@ class Signature(Struct, frozen=True):
     * `takes_result`: whether it can be a `then`.
     * `leading`: the names of the parameters for `ctx` and `me`.
     * `also`: further arguments that are consumed before the callback runs; only for error messages.
-    * `borrows`: the parameters that borrow objects.
+    * `borrows`: the parameters that borrow objects. One that is `supplied` is not among `parameters`.
     * `result`: the `T` of a parameter `result: Result[T]`.
     * `function`, `returns`: the qualified name of the callback, and the type of its result.
     * `translate`: applies the plugin's type migrations to the arguments.

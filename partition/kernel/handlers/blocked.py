@@ -18,6 +18,14 @@ class MustBorrow(Blocked):
         self.chunks = chunks
 
 
+class MustRead(Blocked):
+    """The handler needs a reading of a borrowed user; see `partition.features.transactions.readings`."""
+
+    def __init__(self, user: int, reading: str) -> None:
+        super().__init__(user, f"{reading} has not read the user yet", 100)
+        self.reading = reading
+
+
 class DataMissing(Blocked):
     """A replica of the object has yet to arrive. With 0, the handler's next regular run takes its place.
 

@@ -19,7 +19,7 @@ from partition.objects.tracking.copies import Copy
 from partition.objects.transaction import Transaction
 
 if TYPE_CHECKING:
-    from partition.kernel.handlers.arguments import Signature
+    from partition.kernel.handlers.arguments import Parameter, Signature
     from partition.kernel.handlers.methods import Method, MethodTable
 
 Borrowed: TypeAlias = Mapping[int, int | Copy]
@@ -37,20 +37,28 @@ def cannot_borrow(method: Method) -> str:
 
 
 def wanted_objects(
-    method: Method, me: int, arguments: Message, plugins: MethodTable
+    method: Method, me: int, user: int, arguments: Message, plugins: MethodTable
 ) -> dict[int, tuple[str, ...]]:
     """Return the IDs that a call borrows, each with the kinds that it may have. Raises ClientError."""
     wanted: dict[int, tuple[str, ...]] = {}
     for parameter in method.signature.borrows:
         assert parameter.borrowed is not None
         kinds = plugins.kinds.names_of(parameter.borrowed)
-        for oid in _ids_in(method.signature.convert(parameter, arguments)):
+        if parameter.supplied:
+            value = _supplied(parameter, me, user)
+        else:
+            value = method.signature.convert(parameter, arguments)
+        for oid in _ids_in(value):
             wanted[oid] = tuple(kind for kind in kinds if kind in wanted[oid]) if oid in wanted else kinds
     wanted.pop(me, None)
     if len(wanted) > BORROWED_OBJECTS:
         reason = f"{method.name}: a transaction can borrow {BORROWED_OBJECTS} objects, not {len(wanted)}"
         raise ClientError("bad_argument", reason)
     return wanted
+
+
+def _supplied(parameter: Parameter, me: int, user: int) -> Ref[Any]:
+    return Ref(user if parameter.supplied == "user" else me)
 
 
 def without_object(signature: Signature, arguments: Message, oid: int) -> Message | None:
@@ -82,6 +90,7 @@ def with_objects(
     signature: Signature,
     transaction: Transaction,
     me: Object,
+    user: int,
     borrowed: Borrowed,
     positional: Sequence[Any],
     keywords: Mapping[str, Any],
@@ -92,10 +101,13 @@ def with_objects(
     resolve = partial(_resolve, signature.label, objects)
     classes = [parameter.borrowed for parameter in signature.parameters if not parameter.keyword]
     classes[:0] = [None] * (len(positional) - len(classes))  # a room's `member`
-    by_name = {
-        each.name: resolve(keywords[each.name], each.borrowed) for each in signature.borrows if each.keyword
-    }
-    return list(map(resolve, positional, classes)), {**keywords, **by_name}
+    by_name = dict(keywords)
+    for each in signature.borrows:
+        if each.supplied:
+            by_name[each.name] = _supplied(each, me.oid, user)
+        if each.keyword:
+            by_name[each.name] = resolve(by_name[each.name], each.borrowed)
+    return list(map(resolve, positional, classes)), by_name
 
 
 def _resolve(label: str, objects: Mapping[int, Object], value: Any, cls: type[Object] | None) -> Any:

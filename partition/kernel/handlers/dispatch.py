@@ -264,8 +264,10 @@ class BaseDispatcher(ABC):
             targets = (open_target(plugins, method, transaction, me, invocation.named, invocation.values),)
             context.targets = targets
             if invocation.borrowed is not None:
+                transaction.readings = invocation.readings
+                user = invocation.caller.user
                 positional, keywords = with_objects(
-                    method.signature, transaction, targets[0], invocation.borrowed, positional, keywords
+                    method.signature, transaction, targets[0], user, invocation.borrowed, positional, keywords
                 )
         state = None
         if interceptor is not None:
@@ -366,6 +368,8 @@ class BaseDispatcher(ABC):
                 return Outcome(failed=True)
         if context.participant is not None and context.participant.needed is not None:
             error = context.participant.needed  # the handler may have caught that, and failed afterwards
+        if context.transaction.missing_reading is not None:
+            error = context.transaction.missing_reading
         if isinstance(error, UndeclaredKind) and (
             invocation.policy is TIMER or invocation.result is not None
         ):

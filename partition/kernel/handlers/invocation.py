@@ -35,6 +35,7 @@ class Invocation(Struct, gc=False):
     * `error`: why the handler cannot run. A caller sets it, together with `arguments`, for a failure that it
       knows in advance. The executor sets it when it keeps the work for later.
     * `barred`: the methods for which it must not store further work; see `Backlog`.
+    * `readings`: see `Transaction.readings`.
     """
 
     policy: Policy
@@ -54,6 +55,7 @@ class Invocation(Struct, gc=False):
     borrowed: Borrowed | None = None
     error: ClientError | None = None
     barred: Container[str] = ()
+    readings: Mapping[int, Mapping[str, Message]] | None = None
 
 
 def stored_call(

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from connserver.cluster.messages import Image
 from connserver.limits import OBJECT_BYTES
 from connserver.protocol.objects import Object
@@ -28,7 +30,8 @@ class Copy(Row):
     """A lent object. `oid` is its ID, which for an entity can differ from that of its `image`.
 
     `transients` is the packed map of its transient fields, and `declaration` is that of its lender's kind.
-    `has_invisible` says that TypedDicts in it have invisible members.
+    `has_invisible` says that TypedDicts in it have invisible members. For `readings`, see
+    `partition.features.transactions.readings`.
     """
 
     oid: int
@@ -36,6 +39,7 @@ class Copy(Row):
     transients: bytes
     declaration: dict[int, int]
     has_invisible: bool
+    readings: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
 
     @property
     def size(self) -> int:

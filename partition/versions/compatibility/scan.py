@@ -160,6 +160,20 @@ class Scan:
             if is_forbidden or stops_removal_of_kind(name, added, old, new):
                 yield name, self._describe_removal(name, added)
 
+    def _displaced_users(self) -> Iterator[Impact]:
+        """Yield the harm if the kind of users becomes an ordinary kind, as when no `me` names it any more."""
+        name = self._old.user_kind
+        if name == self._new.user_kind or name not in self._new.kinds or self._is_rollback:
+            return
+        text = (
+            f"The kind {name} is no longer the kind of users, so new players lack its fields, and any client "
+            "can call its @methods on {}. To prevent that, declare it with user=True."
+        )
+        stops = Rule.SAME_KIND_OF_USERS in self._standards(self._new.kinds[name].plugin).rules
+        yield Impact(
+            text, "existing player", self._count(name) + self._count(USER), harms=stops, asks=not stops
+        )
+
     def _describe_removal(self, name: str, added: list[str]) -> str:
         if not added:
             return (
@@ -228,7 +242,7 @@ class Scan:
     def findings(self) -> Verdict:
         """Return what the tested values have shown so far, without the rest of the verdict."""
         return Verdict(
-            impacts=totals(self._findings.impacts()),
+            impacts=totals([*self._findings.impacts(), *self._displaced_users()]),
             resets=distinct(reset for scan in self._kinds.values() for reset in scan.resets.values()),
         )
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from connserver.errors import ClientError
 from connserver.plugin.results import Login, Reply, Result
-from connserver.plugin.verdicts import require_consent
+from connserver.plugin.verdicts import raise_evident_refusal
 from connserver.protocol.model import Value
 from partition.context.checks import IN_LOGIN, with_remedy
 from partition.declared.plugin_table import PluginTable
@@ -54,7 +54,7 @@ def login_function(function: Callable[..., Any], name: str) -> Callable[..., Any
         if answer is None:
             raise ClientError("unauthorized", "the login was refused")
         if not isinstance(answer, Login):
-            require_consent(function, answer)
+            raise_evident_refusal(function, answer)
             raise TypeError(f"{name} must return a Login or None, not {type(answer).__name__}")
         return {"roles": list(answer.roles), "until": answer.until, "claims": answer.claims}
 

@@ -4,6 +4,7 @@ from typing import Any
 
 from connserver import Context, Object, Page, Reply, method, name_key
 
+from .community import profiles
 from .ledger import SCHEMA, Holder, Player, add_estate, leave_to_vault, plugin, stamp, take_estate, transfer
 from .release import EDITS
 
@@ -68,6 +69,11 @@ class Lot(Holder):
     @method("guilds.buy", target="lot")
     def buy(self, ctx: Context, caller: Player, key: str, dice: int) -> None:
         plunder(ctx, caller, self, key, dice)
+        assert profiles.of(ctx, caller)["name"]  # this can roll the handler back and start it over
+
+    def expire(self, ctx: Context) -> None:
+        leave_to_vault(ctx, self)
+        ctx.objects.delete(self)
 
 
 @plugin.method("guilds.sell")
@@ -76,7 +82,7 @@ def sell(ctx: Context, me: Player, key: str, dice: int) -> None:
     lot = ctx.objects.create(Lot, seller=f"Stall {dice % 2}")
     transfer(me, lot, dice)
     if dice % 3 == 0:
-        ctx.timer("expiry", on=lot).set(expire, after_s=dice % 20 / 10)
+        ctx.timer("expiry", on=lot).set(lot.expire, after_s=dice % 20 / 10)
     prices = [each.gold for each in ctx.objects.query(Lot, where={"gold >=": 0}, order_by="gold")]
     scanned = [each.gold for state in ("new", "open") for each in ctx.objects.where(Lot, state=state)]
     assert prices == sorted(scanned), f"two indexes disagree: {prices} and {scanned}"
@@ -85,12 +91,6 @@ def sell(ctx: Context, me: Player, key: str, dice: int) -> None:
 @plugin.every(hz=2, kind=Lot, where={"state": "new"})
 def open_lot(ctx: Context, me: Lot) -> None:
     me.state = "open"
-
-
-@plugin.internal
-def expire(ctx: Context, me: Lot) -> None:
-    leave_to_vault(ctx, me)
-    ctx.objects.delete(me)
 
 
 @plugin.method("guilds.search")

@@ -1,4 +1,4 @@
-"""Whatever looks for a user's data in the handler's partition rejects a borrowed user."""
+"""Whatever needs the user's own partition rejects a borrowed user. For what parts read, see test_readings."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -14,7 +14,6 @@ from connserver.world import Avatar, TileMap, World
 Action = Callable[[SimpleNamespace, Context, Object], Any]
 
 LOCAL: dict[str, Action] = {
-    "Profiles.of": lambda game, ctx, user: game.profiles.of(ctx, user),
     "Streak.claim": lambda game, ctx, user: game.daily.claim(ctx, user),
     "Moderation.check_speech": lambda game, ctx, user: game.moderation.check_speech(ctx, user, "hi"),
     "ctx.online": lambda game, ctx, user: ctx.online(user),

@@ -17,9 +17,9 @@ from tests.support.assembled import assembled_world
 class Game:
     """A plugin with every kind of check. The one named `site` returns `decide(ctx, game)`."""
 
-    def __init__(self, returns):
+    def __init__(self, returns, edition=0):
         self.site, self.decide = "", None
-        self.plugin = plugin = Plugin("game", "1")
+        self.plugin = plugin = Plugin("game", "1", edition=edition)
 
         def answer(site, ctx, default=True):
             return self.decide(ctx, self) if site == self.site.partition(":")[0] else default
@@ -191,9 +191,9 @@ CHECKS = [site for site in ATTEMPTS if site not in ("deliver", "profile")]
 VETOES = [site for site in CHECKS if site not in NEEDED]
 
 
-def attempt(site, decide, returns=Any):
+def attempt(site, decide, returns=Any, edition=0):
     """Return the world, and the reply that a player gets at a check."""
-    game = game_of(returns)
+    game = game_of(returns, edition)
     game.site, game.decide = site, decide
     world = assembled_world([game.plugin], 1)
     try:
@@ -202,10 +202,10 @@ def attempt(site, decide, returns=Any):
         return world, error.fields()
 
 
-def verdict(site, result, returns=Any):
+def verdict(site, result, returns=Any, edition=0):
     """Return "allowed", "incident" or the code of the refusal. A lambda stands for what it returns."""
     is_lambda = getattr(result, "__name__", "") == "<lambda>"
-    world, reply = attempt(site, result if is_lambda else lambda *_: result, returns)
+    world, reply = attempt(site, result if is_lambda else lambda *_: result, returns, edition)
     if reply["status"] == 0:
         assert not world.incidents
         return "allowed"
@@ -252,6 +252,29 @@ def test_nothing_that_means_no_allows(site):
 @pytest.mark.parametrize("site", VETOES)
 def test_a_harmless_result_allows(site):
     assert [result for result in HARMLESS if verdict(site, result) != "allowed"] == []
+
+
+@pytest.mark.parametrize("site", VETOES)
+def test_in_the_edition_only_none_and_true_allow(site):
+    expected = {
+        "allowed": [None, True],
+        "not_allowed": [0, set()],
+        "incident": [1, "Down for maintenance", lambda ctx, game: game.knock(ctx)],
+    }
+    for outcome, results in expected.items():
+        assert {verdict(site, result, edition=2027) for result in results} == {outcome}
+
+
+def test_a_gate_follows_its_own_plugins_edition_and_warns_once_without_one():
+    lenient = Plugin("old", "1")
+    lenient.gate(lambda ctx: ctx.roles & {"staff"})
+    strict = Plugin("new", "1", edition=2027)
+    strict.gate(lambda ctx: ctx.build and ctx.build >= 12)
+    world = TestWorld([lenient, strict])
+    world.login("ann", build=12)
+    with pytest.raises(ClientError, match="does not allow"):
+        world.login("bob")
+    assert str(world.logged).count("lets the player in even if it is empty") == 1
 
 
 @pytest.mark.parametrize("site", [site for site in CHECKS if site != "verify"])  # threads have no time limit
@@ -301,7 +324,7 @@ def test_a_room_can_close_while_it_refuses():
 def test_an_avatar_is_checked_again_when_its_session_resumes():
     results = [False, True]
     world, _ = attempt("admit", lambda *_: True)
-    game_of(Any).site, game_of(Any).decide = "avatar", lambda *_: results.pop()
+    game_of(Any, 0).site, game_of(Any, 0).decide = "avatar", lambda *_: results.pop()
     bob = world.login("bob")
     bob.world("town")
     world.drop(bob)

@@ -1,0 +1,82 @@
+"""Warns of declarations that load, but can never have the effect that their author expects."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from connserver.plugin.declarations import KindDeclaration
+from connserver.plugin.registry import Plugin
+from connserver.plugin.room_declarations import declaration_of
+from connserver.plugin.rooms import RoomObject
+from connserver.plugin.source_lines import source_of
+from connserver.protocol.objects import Object
+from partition.declared.plugin_table import PluginTable
+from partition.loading.class_methods import base_of
+
+_USER_EVENTS: Final = (
+    "on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http", "on_payment", "on_profile",
+    "on_export", "on_delete",
+)  # fmt: skip
+_AT_CREATION: Final = "call it from the method that creates the object, or for a user, from @plugin.on_join"
+_AT_DELETION: Final = "call it before ctx.objects.delete, or for a user, declare @plugin.on_delete"
+
+REMEDIES: Final = {
+    **{name: f"for users, declare a function with @plugin.{name} outside the class" for name in _USER_EVENTS},
+    "on_create": _AT_CREATION,
+    "on_spawn": _AT_CREATION,
+    "on_start": _AT_CREATION,
+    "on_delete": _AT_DELETION,
+    "on_end": _AT_DELETION,
+    "think": "run it with ctx.timer(…).set(self.think, every_s=…)",
+}
+"""By the name of a hook, what works in a class that lacks it."""
+
+
+def warn_of_idle_declarations(plugin: Plugin, table: PluginTable) -> None:
+    """Check a plugin's kinds in a table that has all methods and its kind of users."""
+    for kind in plugin.kinds:
+        _check_hooks(kind, plugin)
+        if kind.unique and _is_spread(kind.cls, table):
+            kind.source.warn(
+                f"kind {kind.name}: `unique` holds only within a partition, and the server spreads these "
+                f"objects over all partitions, so several can have the same {kind.unique[0]!r}; claim each "
+                "value as a named object instead, as in docs/reference/objects.md#unique-values"
+            )
+
+
+def _is_spread(cls: type[Object], table: PluginTable) -> bool:
+    """Whether the game cannot choose the partition of a kind's objects, because a name or a place does."""
+    if base_of(cls) is not Object or cls is table.kind_of_user().cls:
+        return True
+    handlers = [*table.declared_internals, *(route.run for route in table.https.values())]
+    return any(handler.create and handler.signature.me is cls for handler in handlers)
+
+
+def _check_hooks(kind: KindDeclaration, plugin: Plugin) -> None:
+    base = base_of(kind.cls)
+    if base not in (Object, RoomObject):
+        return  # entities and states refuse every hook that they lack
+    for name, remedy in REMEDIES.items():
+        function = getattr(kind.cls, name, None)
+        if not inspect.isfunction(function) or hasattr(base, name) or declaration_of(kind.cls, name):
+            continue
+        if not _is_used(name, function, plugin):
+            source_of(function).warn(f"kind {kind.name}: the server never calls {name}; {remedy}")
+
+
+def _is_used(name: str, function: Callable[..., Any], plugin: Plugin) -> bool:
+    """Whether the game's source refers to a method, other than through `super()`."""
+    reference = re.compile(rf"(?<!super\(\))(?<!plugin)\.{name}\b".encode())
+    files = [Path(source_of(function).file)]
+    if plugin.folder:
+        files += Path(plugin.folder).rglob("*.py")
+    for file in files:
+        with suppress(OSError):
+            if reference.search(file.read_bytes()):
+                return True
+    return False
