@@ -17,7 +17,7 @@ class Sieges(Feature):
         first = turn.pick(CASTLES)
         second = turn.pick([castle for castle in CASTLES if castle != first])
         for castle, attacker in (first, second), (second, first):
-            turn.player.ask("sieges.attack", castle=castle, attacker=attacker, key=turn.key, dice=turn.dice)
+            turn.player.ask("sieges.attack", castle=castle, attacker=attacker, army=turn.key, dice=turn.dice)
         for delay_s in 0.06, 0.08, 0.12:
             dodge = partial(turn.player.ask, "sieges.dodge", castle=first, rival=turn.pick([None, second]))
             self.world.after(delay_s, dodge)

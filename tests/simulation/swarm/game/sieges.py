@@ -11,9 +11,9 @@ class Castle(Object):
     victories: int = 0
 
     @method("sieges.attack", create=True)
-    def attack(self, ctx: Context, attacker: Ref["Castle"], key: str, dice: int) -> None:
+    def attack(self, ctx: Context, attacker: Ref["Castle"], army: str, dice: int) -> None:
         for wave in range(4):
-            name = f"{key}.{wave}"
+            name = f"{army}.{wave}"
             due = self.attacks[name] = ctx.now + 0.05 + (dice >> 2 * wave) % 4 / 200
             borrowed = attacker if wave % 2 else None
             ctx.timer(name).set(land_attack, at=due, attacker=borrowed, name=name)
@@ -36,7 +36,8 @@ def dodge(ctx: Context, me: Player, castle: Ref[Castle], rival: Ref[Castle] | No
 
 @plugin.internal
 def inspect_castle(ctx: Context, me: Castle, sent: float) -> None:
-    assert all(due >= min(sent, ctx.now) for due in me.attacks.values()), "a request has overtaken a timer"
+    first = min(me.attacks.values(), default=sent)
+    assert first >= min(sent, ctx.now), f"a request has overtaken a timer: {first}, {sent}, {ctx.now}"
 
 
 @plugin.internal
