@@ -2,7 +2,7 @@
 
 from connserver import Context, Object, Ref, Reply, method
 
-from .ledger import Player, plugin
+from .ledger import plugin
 
 
 @plugin.kind("castle")
@@ -18,6 +18,13 @@ class Castle(Object):
             borrowed = attacker if wave % 2 else None
             ctx.timer(name).set(land_attack, at=due, attacker=borrowed, name=name)
 
+    @method("sieges.dodge")
+    def dodge(self, ctx: Context, rival: Ref["Castle"] | None) -> Reply:
+        """Send a request to this castle. The nodes' clocks differ, so it takes the time here."""
+        if rival is None:
+            return ctx.call(self, inspect_castle, sent=ctx.now)
+        return ctx.call(rival, inspect_rival, rival=self, sent=ctx.now, missing_ok=True)
+
 
 @plugin.internal
 def land_attack(ctx: Context, me: Castle, attacker: Castle | None, name: str) -> None:
@@ -25,13 +32,6 @@ def land_attack(ctx: Context, me: Castle, attacker: Castle | None, name: str) ->
     assert all(due <= other for other in me.attacks.values()), f"a timer has overtaken another: {name}"
     if attacker is not None:
         attacker.victories += 1
-
-
-@plugin.method("sieges.dodge")
-def dodge(ctx: Context, me: Player, castle: Ref[Castle], rival: Ref[Castle] | None) -> Reply:
-    if rival is None:
-        return ctx.call(castle, inspect_castle, sent=ctx.now, missing_ok=True)
-    return ctx.call(castle, inspect_rival, rival=rival, sent=ctx.now, missing_ok=True)
 
 
 @plugin.internal
@@ -42,5 +42,4 @@ def inspect_castle(ctx: Context, me: Castle, sent: float) -> None:
 
 @plugin.internal
 def inspect_rival(ctx: Context, me: Castle, rival: Castle, sent: float) -> None:
-    inspect_castle(ctx, me, sent)
     inspect_castle(ctx, rival, sent)
