@@ -41,8 +41,8 @@ class Readings:
         for name in borrow.readings:
             if method := self._dispatcher.plugins.internals.get(name):
                 outcome = self._executor.execute_now(Invocation(policies.SHOW, method, oid, SYSTEM_CALLER))
-                if outcome.error is None:
-                    readings[name] = outcome.result or {}
+                if outcome.error is None and isinstance(outcome.result, dict):
+                    readings[name] = outcome.result
         return readings
 
     def collect(self, borrow: Borrow, borrowed: Borrowed) -> dict[int, dict[str, Message]]:

@@ -366,10 +366,7 @@ class BaseDispatcher(ABC):
             if not batch.is_reported:
                 # An earlier input of this transaction may be at fault, so the steps are run again.
                 return Outcome(failed=True)
-        if context.participant is not None and context.participant.needed is not None:
-            error = context.participant.needed  # the handler may have caught that, and failed afterwards
-        if context.transaction.missing_reading is not None:
-            error = context.transaction.missing_reading
+        error = _first_cause(context, error)
         if isinstance(error, UndeclaredKind) and (
             invocation.policy is TIMER or invocation.result is not None
         ):
@@ -417,6 +414,15 @@ class BaseDispatcher(ABC):
             return self._incidents.report(method, fault)
         error.__traceback__ = error.__context__ = error.__cause__ = None
         return error
+
+
+def _first_cause(context: HandlerContext, error: BaseException) -> BaseException:
+    """Return why a handler has failed. It may have caught the error for missing data, and failed later."""
+    if context.transaction.missing_reading is not None:
+        return context.transaction.missing_reading
+    if context.participant is not None and context.participant.needed is not None:
+        return context.participant.needed
+    return error
 
 
 def _refuse_barred(invocation: Invocation, context: HandlerContext) -> None:
