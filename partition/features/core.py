@@ -87,8 +87,9 @@ class Core:
         self.reply_sender = ReplySender(self.sessions, self.router, turn, self.rejections)
         executor = self.executor = Executor(dispatcher, objects, self.router, self.first_partition)
         self.loans = executor.loans
-        self.timers = Timers(objects, executor.retries, dispatcher, self.scans)
-        self.pauses = Pauses(self.rooms, dispatcher, self.timers, self.stops)
+        self.pauses = Pauses(self.rooms, dispatcher, self.stops)
+        self.timers = Timers(objects, executor.retries, dispatcher, self.scans, self.pauses.is_object_paused)
+        self.rooms.viewers_changed.connect(lambda room: self.timers.unpause(room.object))
         self.drains = Drains(objects, self.first_partition)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = GroupOutcomes(executor, self.reply_sender, self.transients, self.timers, turn)

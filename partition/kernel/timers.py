@@ -95,12 +95,17 @@ class Timers:
     """
 
     def __init__(
-        self, objects: SystemObjects, retries: Retries, dispatcher: BaseDispatcher, scans: Scans
+        self,
+        objects: SystemObjects,
+        retries: Retries,
+        dispatcher: BaseDispatcher,
+        scans: Scans,
+        is_paused: Callable[[int], bool],
     ) -> None:
-        self.is_paused: Callable[[int], bool] = lambda target: False
+        self._is_paused = is_paused
         """Whether an object's timers must not run. When that may have changed, call `unpause`."""
         self._paused: set[int] = set()
-        """The objects whose due timers have left the queue because of `is_paused`."""
+        """The objects whose due timers have left the queue because they are paused."""
         self._scans = scans
         self._retries = retries
         self._objects = objects
@@ -289,7 +294,7 @@ class Timers:
             self._compact()
 
     def _pause_if_needed(self, target: int) -> bool:
-        if not self.is_paused(target):
+        if not self._is_paused(target):
             return False
         self._paused.add(target)
         return True

@@ -16,6 +16,7 @@ from typing import Final, TypeAlias
 from connserver.protocol.ids import partition_of
 from partition.features.core import Core
 from partition.features.rooms.deadlines import Deadlines
+from partition.features.rooms.room import Room
 from partition.messages.operations import Operation
 from partition.messages.receivers import receiver_of
 
@@ -39,7 +40,7 @@ class Outages:
         self._turn = core.turn
         self._deadlines = deadlines
         self._pauses = core.pauses
-        self._rooms.latest_outage = self._latest
+        self._rooms.opening.connect(self._skip_past_outages)
         self.paused_since: float | None = None
         """The start of the outage that is still growing."""
         self.unfinished: tuple[Outage, ...] = ()
@@ -51,8 +52,9 @@ class Outages:
             return self.unfinished
         return *self.unfinished, (self.paused_since, until)
 
-    def _latest(self) -> Outage | None:
-        return next(reversed(self._all(self._turn.now)), None)
+    def _skip_past_outages(self, room: Room) -> None:
+        if outages := self._all(self._turn.now):
+            room.outage = outages[-1]
 
     def begin_pause(self) -> None:
         """Start an outage that grows."""

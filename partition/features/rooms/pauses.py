@@ -11,18 +11,15 @@ from partition.features.dispatcher import Dispatcher
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.stops import Stops
-from partition.kernel.timers import Timers
 
 
 class Pauses:
     """The paused matches of a group."""
 
-    def __init__(self, rooms: RoomRegistry, dispatcher: Dispatcher, timers: Timers, stops: Stops) -> None:
+    def __init__(self, rooms: RoomRegistry, dispatcher: Dispatcher, stops: Stops) -> None:
         self._rooms = rooms
         self._dispatcher = dispatcher
         self._stops = stops
-        timers.is_paused = self.is_object_paused
-        rooms.viewers_changed.connect(lambda room: timers.unpause(room.object))
 
     def is_paused(self, room: Room) -> bool:
         """Whether a room waits for players whom maintenance keeps out."""

@@ -14,7 +14,6 @@ on demand or in a scan.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
 from heapq import heappop, heappush
 from math import inf
 
@@ -58,6 +57,8 @@ class RoomRegistry:
     def __init__(self, objects: SystemObjects, scans: Scans, stops: Stops) -> None:
         self.woken: Signal[[Room]] = Signal()
         """A room has been read from its record, or is no longer set aside."""
+        self.opening: Signal[[Room]] = Signal()
+        """A new room with an object is about to be stored."""
         self.viewers_changed: Signal[[Room]] = Signal()
         """A session has joined, resumed or left."""
         self._objects = objects
@@ -88,8 +89,6 @@ class RoomRegistry:
         """Rooms with volatile values to publish."""
         self.moved_views: dict[str, Room] = {}
         """Rooms in which views have changed since fast fields were sent."""
-        self.latest_outage: Callable[[], tuple[float, float] | None] = lambda: None
-        """Returns the latest outage while some rooms still lack it. New rooms must not get it."""
 
     def __len__(self) -> int:
         return self._objects.count(StoredRoom)
@@ -268,7 +267,7 @@ class RoomRegistry:
         self._rooms[name] = room
         if kind:
             self._by_object[object_] = name
-            room.outage = self.latest_outage()
+            self.opening.emit(room)
         self._mark_empty(room)
         return room
 

@@ -43,7 +43,14 @@ class RoomServices:
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
         self.watches = Watches(core, self.members, shared)
         self.joins = Joins(
-            rooms, self.members, outcomes, router, shared, core.rejections, self.watches, core.drains
+            rooms=rooms,
+            members=self.members,
+            outcomes=outcomes,
+            router=router,
+            shared=shared,
+            rejections=core.rejections,
+            watches=self.watches,
+            drains=core.drains,
         )
         self.resumes = Resumes(rooms, self.members, shared, router, turn, self.watches)
         self.downtime = Downtime(core)

@@ -46,14 +46,14 @@ class Scheduler:
             core.number, core.objects, core.calls, outcomes, router, turn, core.host.unarchived_bytes
         )
         self.periodic_tasks = PeriodicTasks(
-            core.rooms,
-            rooms.members.is_over,
-            core.pauses.is_paused,
-            inputs,
-            sync.tick_updates,
-            outcomes,
-            router,
-            turn,
+            rooms=core.rooms,
+            is_over=rooms.members.is_over,
+            is_paused=core.pauses.is_paused,
+            inputs=inputs,
+            updates=sync.tick_updates,
+            outcomes=outcomes,
+            router=router,
+            turn=turn,
         )
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
         self.rewrites = Rewrites(core)

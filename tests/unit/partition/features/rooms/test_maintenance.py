@@ -82,6 +82,10 @@ def game():
         def skip_turn(self, ctx: Context) -> None:
             self.turns += 1
 
+        @method("race.turns")
+        def show_turns(self, ctx: Context, member: Member) -> int:
+            return self.turns
+
         @every(hz=0.5)
         def drive(self, ctx: Context) -> None:
             self.driven_s += ctx.dt
@@ -319,6 +323,12 @@ def test_staff_cannot_beat_a_player_who_is_kept_out(world):
     assert win(ann)["code"] == "paused"
     world.resume(bob)
     assert win(bob)["status"] == 0
+
+
+def test_a_request_neither_runs_nor_awaits_the_timers_of_a_paused_match(world):
+    ann, bob = meet(world, "race:a", staff=["ann"])
+    maintenance(world, [bob])
+    assert ann.call("race.turns", room="race:a")["result"] == 0
 
 
 def test_staff_cannot_run_down_the_clock_of_an_offline_opponent(world):
