@@ -329,6 +329,8 @@ class Timers:
             self._read_partition(target >> 48)
         if (timers := self._by_target.get(target)) is None:
             return None
+        if self._pause_if_needed(target):
+            return None
         if len(timers) == 1 and target not in self._in_order:
             return next(iter(timers.values()))
         ordered = self._ordered(target)

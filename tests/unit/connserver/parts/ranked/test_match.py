@@ -255,8 +255,10 @@ def test_the_five_against_five_of_the_guide() -> None:
     exec("\n".join(python_blocks("ranked.md")), names)
     world = TestWorld([names["plugin"]])
     players = [world.login(f"p{number}") for number in range(10)]
-    party = str(players[0].call("parties.open")["room"])
+    opened = players[0].call("parties.open")
+    party = str(opened["room"])
     for player in players[:3]:
+        player.call("parties.enter", invitation=opened["invitation"])
         player.join(party)
     for player in players:
         player.call("league.search", queue="eu", party=party if player in players[:3] else "")

@@ -296,8 +296,8 @@ def test_a_gate_that_needs_a_real_player_causes_no_incident():
 
 
 def test_any_operation_can_arrive_while_deadlines_are_extended(monkeypatch):
-    monkeypatch.setattr(receivers, "named_id", MagicMock())
-    monkeypatch.setattr(receivers, "object_id", MagicMock())
+    for function in ("named_id", "object_id", "room_id"):
+        monkeypatch.setattr(receivers, function, MagicMock())
     for operation in get_args(Known):
         receivers.receiver_of(MagicMock(spec=operation))
 
