@@ -105,6 +105,10 @@ const member: RankType.MEMBER = 2;  // wrong
 RankType.LEADER;  // wrong
 me.gameState("live").shared.factor.toFixed();
 me.gameState("live").shared.secret;  // wrong
+const village = await me.watch(`village:${x}`);
+village.on("wood", ({ value }) => value!.toFixed());
+village.shared.secret;  // wrong
+(await me.watch(village.key)).shared.anything;
 await me.call("chat.say");  // wrong
 const realm = await me.world("realm", { chunks: false });
 realm.me.fields.gold + realm.me.fields.speed + realm.me.x + realm.input("realm.hit", { target: "a" });

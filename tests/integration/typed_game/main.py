@@ -129,3 +129,11 @@ class Hero(Avatar):
     @method("realm.sell")
     def sell(self, ctx: Context, item: str) -> int:
         return len(item)
+
+
+@plugin.kind("village")
+class Village(Object):
+    wood: int = shared(0)
+    secret: int = 0
+
+    def on_watch(self, ctx: Context) -> None: ...

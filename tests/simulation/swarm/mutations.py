@@ -13,6 +13,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.background.jobs import Jobs
 from partition.features.ledger.merging import Merge
 from partition.features.rooms.pauses import Pauses
+from partition.features.rooms.watches import Watches
 from partition.features.scheduling.rewrites import Rewrites
 from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
@@ -71,6 +72,7 @@ MUTATIONS = {
         (AvatarDeletions, "worlds_of", lambda *_: []), "does not wait for an avatar"
     ),
     "losses_not_listed": Mutation((Executor, "list_lost", lambda *_, **__: None), "lost in silence"),
+    "watchers_not_checked": Mutation((Watches, "_on_change", lambda *_: None), "sees what it may not"),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
 }
 

@@ -27,6 +27,10 @@ class Villages(Feature):
     def prepare(self) -> None:
         for player in self.run.players:
             player.listeners.append(partial(self._check_event, player))
+        for village in VILLAGES:
+            self.run.call(self.run.players[0], "villages.found", village=village)
+            for player in self.run.players[:3]:
+                self.run.call(player, "room.join", room=WATCH_PREFIX + village)
 
     @action(10)
     def settle(self, turn: Turn) -> None:

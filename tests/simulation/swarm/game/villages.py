@@ -17,6 +17,10 @@ class Village(Holder):
     def on_watch(self, ctx: Context) -> bool:
         return str(ctx.user) not in self.banished
 
+    @method("villages.found", create=True)
+    def found(self, ctx: Context) -> None:
+        pass
+
     @method("villages.settle", create=True)
     def settle(self, ctx: Context, caller: Player, key: str, dice: int) -> None:
         stamp(caller, key)
