@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from connserver import Context, GameState, Object, Plugin, Refused, shared
+from connserver.admin.objects import delete_object
 from connserver.admin.rooms import close_room
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError, PluginWarning
@@ -295,6 +296,26 @@ def test_an_operator_ends_the_watches_but_keeps_the_object(scene: Scene) -> None
     assert heard(scene.ann) == ["closed"]
     assert scene.world.fields(OAK)["guests"]
     scene.check_nothing_remains()
+
+
+@pytest.mark.parametrize("name", [f"cs.watch:{OAK}", "lobby"])
+def test_parked_work_without_an_object_keeps_no_room_from_closing(name: str) -> None:
+    plugin = village_game()
+
+    @plugin.on_delete
+    def forget(ctx: Context, user: str) -> None:
+        raise RuntimeError("a bug")
+
+    world = TestWorld([plugin], groups=1)
+    world.create("village", near=0)  # the counter of this partition has the ID 0
+    delete_object(operator(world), world.login("gone").oid)
+    assert world.parked
+    ann = world.login("ann")
+    ann.call("village.visit", village=OAK)
+    room = ann.join(name)
+    close_room(operator(world), room)
+    assert ann.join(name) == room
+    assert world.parked
 
 
 def test_an_unwatched_object_causes_no_work_for_state_sync() -> None:
