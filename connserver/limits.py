@@ -91,7 +91,7 @@ client's default limit."""
 ROOMS_PER_SESSION = 1_024
 """Rooms that one session may be in: they are stored with it, and each is notified when it ends. The sessions
 of a user share this number for the rooms that they join by themselves."""
-WATCHERS_PER_OBJECT = 1_024
+WATCHERS_PER_OBJECT = 256
 """Sessions that may watch one object. Its `on_watch` runs for each of them whenever it changes."""
 MATCHES_PER_USER = 16
 """Rooms of one kind with a member limit and a tick handler that a user may be in: each one costs CPU time."""
