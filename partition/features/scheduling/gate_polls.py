@@ -161,5 +161,8 @@ def _tolerant(gate: Method) -> Method:
             raise
         except Exception as error:
             raise ClientError("refused", "the gate cannot judge a visitor") from error
+        # A handler that returns draws from the seeded faults of a `TestWorld`, so polls would change what a
+        # game's tests do. Only the code of an answer matters, and this one has none.
+        raise ClientError("refused", "the gate has no objection")
 
     return replace(gate, function=run)

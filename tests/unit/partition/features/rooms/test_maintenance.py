@@ -295,6 +295,12 @@ def test_a_gate_that_needs_a_real_player_causes_no_incident():
     assert not world.incidents
 
 
+def test_polls_draw_none_of_the_faults_of_a_test(world):
+    with world.faults(errors=1.0) as injected:
+        world.advance(3)
+    assert not injected
+
+
 def test_any_operation_can_arrive_while_deadlines_are_extended(monkeypatch):
     for function in ("named_id", "object_id", "room_id"):
         monkeypatch.setattr(receivers, function, MagicMock())
