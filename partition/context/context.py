@@ -575,7 +575,8 @@ class RunContext(Context):
     def timer(self, name: str, on: Target | None = None) -> Timer:
         if not isinstance(name, str) or not is_name(name):
             raise ValueError(
-                f"{name!r} is not a valid timer name: use ASCII letters, digits, '_', '.' and '-'"
+                f"{name!r} is not a valid timer name: use ASCII letters, digits, '_', '.' and '-', and "
+                "begin with a letter"
             )
         if on is None and self.me is None:
             raise ValueError(

@@ -57,6 +57,17 @@ plugin = Plugin("vale", "1")
 def version(ctx, request):
     return "{}"
 """
+DIARY = """
+from connserver import GameState
+
+
+@plugin.state("diary")
+class Diary(GameState):
+    entries: int = 0
+
+    def write(self, ctx):
+        self.entries += 1
+"""
 FETCH = (
     "import ssl, sys, urllib.request as web; tls = ssl._create_unverified_context(); "
     "print(*(web.urlopen(url, context=tls).read().decode().split()[0].strip('\"') for url in sys.argv[1:]))"
@@ -246,6 +257,9 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
             each["name"] for each in json.loads(fleet.run(name, "cs-cluster secret list --json"))["secrets"]
         ]
 
+    def entries(name: str) -> int:
+        return json.loads(fleet.run(name, "cs-cluster object show diary:diary --json"))["fields"]["entries"]
+
     def offsite() -> Catalog:
         return open_repository(str(bucket / "vale"), None).catalog()
 
@@ -256,24 +270,26 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
     (fleet.game / "rclone.secret").write_text(f"[offsite]\ntype = alias\nremote = {bucket}\n")
     backups = '[backup]\nevery_hours = 24\ncopy_to = "offsite:vale"\nrclone_config_file = "rclone.secret"\n'
     (fleet.game / "cluster.toml").write_text(SETTINGS + backups)
+    (fleet.game / "plugin/main.py").write_text(PLUGIN.format("one") + DIARY)
+    write = "cs-cluster object call diary:diary vale.diary.write"
     fleet.boot("s1")
     fleet.deploy("s1")
-    fleet.run("s1", "echo sesame-sesame | cs-cluster secret set EARLY")
+    fleet.run("s1", f"echo sesame-sesame | cs-cluster secret set PAY && {write}")
     fleet.deploy("s1")
-    fleet.run("s1", f"echo sesame-sesame | cs-cluster secret set LATE && cs-cluster backup {fleet.game}/late")
+    fleet.run("s1", f"{write} && cs-cluster backup {fleet.game}/late")
 
     fleet.deploy("s1", status=130, words="restore --before deploy", interrupt_at="Stopping the game")
     wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 2, 60)
-    assert secrets("s1") == ["EARLY"]
+    assert entries("s1") == 1
     fleet.deploy("s1", words="restore --from late")
-    assert secrets("s1") == ["EARLY", "LATE"]
+    assert entries("s1") == 2
     assert not fleet.run("s1", "find /var/lib/connserver -mindepth 2 -user root")
     wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 3, 60)
 
     fleet.destroy("s1")
     fleet.boot("s2")
     assert "server downloads" in fleet.deploy("s2", words="deploy --from offsite:vale --before deploy")
-    assert secrets("s2") == ["EARLY"]
+    assert entries("s2") == 1
     wait_for("a backup of the new server", lambda: len(offsite().cluster_ids) == 4, 60)
 
     fleet.destroy("s2")
@@ -282,5 +298,5 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
     for name in ("plugin", "web"):
         shutil.rmtree(fleet.game / name)
     fleet.deploy("s3", words="deploy --from offsite:vale")
-    assert secrets("s3") == ["EARLY"] and fleet.versions == {"one"}
+    assert entries("s3") == 1 and secrets("s3") == ["PAY"] and fleet.versions == {"one"}
     assert not [*fleet.game.rglob("*.backup")]
