@@ -10,14 +10,16 @@ from connserver.protocol.names import MAX_NORMALIZED_CHARS
 from connserver.protocol.titles import normalized_title, words_of
 
 _CONFUSABLE_SCRIPTS: Final = frozenset({"LATIN", "CYRILLIC", "GREEK"})
+_UNASSIGNED: Final = "Cn"
 
 
 def name_key(title: str) -> str:
     """Return the name under which to store an object whose title a player has chosen, such as a guild.
 
     Titles get the same name if they differ only in case, spacing, invisible characters or Unicode form.
-    Accents count. Raises `Refused` with the code `bad_name` if nothing visible remains, or if one word mixes
-    Latin, Cyrillic or Greek letters. Other lookalikes, such as `0` and `O`, stay distinct.
+    Accents count. Raises `Refused` with the code `bad_name` if nothing visible remains, if a character is
+    newer than the server's Python, such as a recent emoji, or if one word mixes Latin, Cyrillic or Greek
+    letters. Other lookalikes, such as `0` and `O`, stay distinct.
 
     If a live game has stored names in another form, such as `title.lower()`, keep that form for the kind.
 
@@ -27,6 +29,10 @@ def name_key(title: str) -> str:
     """
     if len(title) > MAX_NORMALIZED_CHARS:
         raise Refused("bad_name", "this name is too long: choose a shorter one")
+    for character in title:
+        # Dropping it would change the name, and so lose its object, once a later Python knows the character.
+        if unicodedata.category(character) == _UNASSIGNED:
+            raise Refused("bad_name", f"the character U+{ord(character):04X} is not supported: remove it")
     key = normalized_title(title)
     if not key:
         raise Refused("bad_name", "a name must have a visible character")

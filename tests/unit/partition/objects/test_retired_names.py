@@ -92,3 +92,8 @@ def test_a_word_with_a_lookalike_from_another_script_is_refused(title: str) -> N
 @pytest.mark.parametrize("title", ["Team Волки", "PvP-клан", "夜のOwls", "k\u0131z", "İzmir", "Ann_1-x"])
 def test_a_key_is_its_own_key_in_any_case(title: str) -> None:
     assert name_key(title) == name_key(title.upper()) == name_key(name_key(title))
+
+
+def test_a_character_that_a_later_python_may_know_is_refused() -> None:
+    with pytest.raises(Refused, match=r"U\+50000"):
+        name_key("Owls \U00050000")
