@@ -29,6 +29,7 @@ from connserver.parts.passwords import (
 from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
 from connserver.protocol.private_rooms import LOCKED_PREFIX, PRIVATE_PREFIX, Privacy, initial_privacy
+from connserver.protocol.titles import caseless
 
 ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 """The characters of a code. It omits 0, O, 1 and I, which are easily confused."""
@@ -165,7 +166,8 @@ class Invitations(Part):
     def _enter(
         self, ctx: Context, me: Object, invitation: str, password: str = ""
     ) -> Reply[AcceptedInvitation]:
-        invitation = "".join(letter for letter in invitation[:MAX_INPUT_CHARS].upper() if letter.isalnum())
+        typed = caseless(invitation[:MAX_INPUT_CHARS])  # East Asian keyboards type full-width letters
+        invitation = "".join(filter(str.isalnum, typed.upper()))
         if len(invitation) != CODE_LENGTH or not invitation.isascii():
             raise _no_room(invitation)
         if password:

@@ -43,6 +43,13 @@ def test_a_code_leads_to_the_room_of_the_host() -> None:
     world.check()
 
 
+def test_a_code_can_be_typed_in_full_width_letters() -> None:
+    world = TestWorld([game()])
+    opened: Any = world.login("ann").call("friends.open")
+    typed = "".join(chr(ord(letter) + 0xFEE0) for letter in opened["invitation"])
+    assert world.login("bob").call("friends.enter", invitation=typed)["room"] == opened["room"]
+
+
 @pytest.mark.parametrize("code", ["K7QX2M", "K7QX2", "", "ÄÖÜÄÖÜ", "123456"])
 def test_an_unknown_code_is_refused_and_creates_nothing(code: str) -> None:
     world = TestWorld([game()])
