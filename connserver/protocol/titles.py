@@ -5,9 +5,15 @@ Games store these forms, and groups compare them, so they must not change in a l
 
 from __future__ import annotations
 
+import re
+from itertools import dropwhile
+from typing import Final
 from unicodedata import category, normalize
 
 from connserver.protocol.names import without_invisible
+
+_EMOJI: Final = re.compile("([\U0001f1e6-\U0001f1ff]{2}|[\U0001f600-\U0001faff])")
+"""Emoji that `category` cannot find: flags, which are pairs, and those that may be newer than this Python."""
 
 
 def caseless(text: str) -> str:
@@ -27,9 +33,33 @@ def normalized_title(title: str) -> str:
 
 
 def words_of(title: str) -> list[str]:
-    """Return the distinct words of a normalized title. Punctuation separates words, and an emoji is one."""
-    spaced = "".join(map(_with_boundaries, normalized_title(title)))
-    return list(dict.fromkeys(spaced.split()))
+    """Return the distinct normalized words of a title. Punctuation separates words, and an emoji is one."""
+    if title.isascii():
+        return list(dict.fromkeys(_split(title)))
+    words: list[str] = []
+    for piece in _EMOJI.split(title):
+        if _EMOJI.match(piece):
+            words.append(piece)
+        else:
+            text = "".join(map(_with_sign_apart, piece))
+            words += map(_without_leading_marks, _split(text))
+    return list(dict.fromkeys(filter(None, words)))
+
+
+def _split(text: str) -> list[str]:
+    return "".join(map(_with_boundaries, normalized_title(text))).split()
+
+
+def _with_sign_apart(character: str) -> str:
+    """Separate a sign such as ™ from its word, before normalization turns it into letters."""
+    if category(character) == "So" and len(normalize("NFKC", character)) > 1:
+        return f" {character} "
+    return character
+
+
+def _without_leading_marks(word: str) -> str:
+    """Remove what normalization leaves of a lone accent, which many players type as an apostrophe."""
+    return "".join(dropwhile(lambda character: category(character)[0] == "M", word))
 
 
 def _with_boundaries(character: str) -> str:

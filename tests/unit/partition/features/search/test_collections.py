@@ -195,6 +195,24 @@ def test_words_ignore_punctuation_and_invisible_characters_but_keep_their_marks(
     assert words_of("[EU]\u3000\uff2eight_O\u200bwls🦉 हिन्दी owls") == ["eu", "night", "owls", "🦉", "हिन्दी"]
 
 
+@pytest.mark.parametrize(
+    ("title", "text", "is_found"),
+    [
+        ("Owls™", "owls", True),
+        ("Ⓞⓦⓛⓢ", "owls", True),
+        ("L\u00b4Ordre", "ordre", True),
+        ("Owls🇬🇧🇪🇸", "🇪🇸", True),
+        ("Owls 🇪🇸", "🇸🇪", False),
+        ("Night\U0001faffOwls", "owls \U0001faff", True),  # reserved for a future emoji
+        ("Owls", "\U0001faff", False),
+    ],
+)
+def test_signs_and_emoji_are_not_part_of_a_word(world, title, text, is_found):
+    clan = world.create("clan", tags=[], title=title)
+    reply = world.login("ann").call("clans.search", where={"title.words has": text})
+    assert (clan in reply["items"]) == is_found
+
+
 def test_an_oversized_collection_is_reported(world, caplog):
     clan = world.create("clan", tags=[], wins=list(range(SEARCH_COLLECTION_ITEMS + 1)))
     where = {"wins has": SEARCH_COLLECTION_ITEMS - 1}
