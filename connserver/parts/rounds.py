@@ -91,7 +91,12 @@ class Rounds(RoomObject):
         self._refuse_while_playing()
         self.ready[member.key] = ready
         self._drop_former_members(ctx)
-        self._begin_if_ready(ctx)
+        try:
+            _begin_or_refuse(self, ctx)
+        except Refused as refusal:
+            # Too few members can wait for another one, but nothing repeats the start after a drain.
+            if refusal.code == "draining":
+                raise
 
     @method("round.start")
     def start(self, ctx: Context, member: Member) -> None:
@@ -174,11 +179,15 @@ class Rounds(RoomObject):
             self.host = next(iter(self.ready), "")
 
     def _begin_if_ready(self, ctx: Context) -> None:
-        if not self.playing and self.ready and all(self.ready.values()):
-            with suppress(Refused):  # too few members are connected
-                ctx.room().start()
-                # `on_start` is a separate transaction. If it fails, the members can get ready again.
-                self.ready = dict.fromkeys(self.ready, False)
+        with suppress(Refused):  # too few members are connected, or the kind is draining
+            _begin_or_refuse(self, ctx)
+
+
+def _begin_or_refuse(room: Rounds, ctx: Context) -> None:
+    if not room.playing and room.ready and all(room.ready.values()):
+        ctx.room().start()
+        # `on_start` is a separate transaction. If it fails, the members can get ready again.
+        room.ready = dict.fromkeys(room.ready, False)
 
 
 def _refusing_removed(on_watch: Callable[..., None]) -> Callable[..., None]:

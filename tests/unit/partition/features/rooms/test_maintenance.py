@@ -416,6 +416,16 @@ def test_a_drain_refuses_every_new_match_but_no_return_or_chat(world):
         ann.join(room)
 
 
+def test_the_last_player_to_get_ready_learns_of_the_drain(world):
+    ann, bob = meet(world, "table:a")
+    doors(world, draining=True)
+    ann.call("round.ready", room="table:a")
+    assert bob.call("round.ready", room="table:a")["code"] == "draining"
+    doors(world, draining=False)
+    bob.call("round.ready", room="table:a")
+    assert the(world, "table")["playing"]
+
+
 def test_a_gate_knows_the_kind_of_room_that_is_joined(world):
     assert world.login("ann").call("room.join", room="vault:1")["code"] == "locked"
     assert needed_features(world._cluster.plugins)["game"][0] == FeatureLevel.RESTORES
