@@ -59,8 +59,8 @@ class TimerRuns:
         self._turn = turn
         self._order = outcomes.executor.timer_order
         self._order.timers = timers
-        self._order.start = self._start
-        timers.on_change = self._order.wake
+        self._order.turn_came.connect(self._start)
+        timers.changed.connect(self._order.wake)
         self.was_set.connect(self._order.timer_set)
         outcomes.handle(SetTimer, self._set)
 

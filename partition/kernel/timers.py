@@ -19,6 +19,7 @@ from partition.kernel.handlers.ancestry import derive
 from partition.kernel.handlers.dispatch import BaseDispatcher
 from partition.kernel.handlers.effects import SetTimer
 from partition.kernel.scans import Scan, Scans
+from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.waiting.retries import Retries
 from partition.objects.schema.kinds import TIMER
@@ -125,8 +126,8 @@ class Timers:
         """The overdue timers that the executor keeps, and that are therefore not queued."""
         self._in_order: dict[int, list[Timer]] = {}
         """By object, the timers that later ones must wait for. A list is made when it is first needed."""
-        self.on_change: Callable[[int], None] = lambda target: None
-        """Gets the object of a timer that was set or removed."""
+        self.changed: Signal[[int]] = Signal()
+        """A timer of this object was set or removed."""
         self._added: list[tuple[float, int]] | None = None
         """While `due` runs, the new entries of the queue. A timer that sets itself waits for a tick."""
 
@@ -380,7 +381,7 @@ class Timers:
         self._index(timer)
         self._end_wait(timer.oid)
         self._enqueue(timer.due, timer.oid)
-        self.on_change(timer.target)
+        self.changed.emit(timer.target)
 
     def _enqueue(self, due: float, oid: int) -> None:
         if self._added is None:
@@ -418,5 +419,5 @@ class Timers:
             del self._by_target[timer.target]
             self._in_order.pop(timer.target, None)
         del self._by_oid[timer.oid]
-        self.on_change(timer.target)
+        self.changed.emit(timer.target)
         self._objects.delete(timer.oid, TIMER)

@@ -94,6 +94,8 @@ def sample(info: Any, *, unknown: bool, newest: bool) -> Any:
             return sample(types[0], unknown=unknown, newest=newest)
         case inspect.EnumType(cls=cls):
             return next(iter(cls)).value
+        case inspect.LiteralType(values=literals):
+            return literals[0]
         case inspect.StrType():
             return "n1"
         case inspect.BytesType():

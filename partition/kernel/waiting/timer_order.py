@@ -24,6 +24,7 @@ from connserver.limits import BLOCKED_TIMER_S, OVERDUE_TIMER_CHAIN, STALLED_LOAN
 from connserver.protocol.ids import format_oid
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers.blocked import TimersDue
+from partition.kernel.signals import Signal
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.waiting.postponed import PROBE_S, Postponed
 from partition.kernel.waiting.retries import Retries
@@ -56,13 +57,14 @@ class TimerOrder:
     """The queues of a group, by the ID under which their object is stored."""
 
     timers: Timers
-    start: Callable[[Timer, CrashGuard], None]
-    """Both are set by `TimerRuns`."""
+    """Set by `TimerRuns`, because the timers are built after the executor."""
 
     def __init__(
         self, turn: TurnBuilder, postponed: Postponed, retries: Retries, has_outage: Callable[[], bool]
     ) -> None:
         self.queues: dict[int, _Queue] = {}
+        self.turn_came: Signal[[Timer, CrashGuard]] = Signal()
+        """This timer is the first of its queue, and has to start."""
         self._turn = turn
         self._postponed = postponed
         self._retries = retries
@@ -184,7 +186,7 @@ class TimerOrder:
             return True
         assert queue.head is not None
         if not self.timers.has_begun(queue.head):
-            self.start(queue.head, guard)
+            self.turn_came.emit(queue.head, guard)
             return True
         if self._must_yield(queue, queue.head):
             self.timers.let_overtake(queue.head)
