@@ -76,7 +76,12 @@ def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
             continue
         ignored = new.sent[name].is_open
         for each in _differences(declared, new.sent[name]):
-            if each.effect in HARMFUL or (each.effect is Effect.HIDES and (each.place.new or not ignored)):
+            if not each.place.new and each.place.member in new.sent[name].supplied:
+                yield (
+                    f"Released clients may fail to call {name}: the server now fills `{each.place.member}`, "
+                    "and refuses calls that send it. Release clients that omit it together with this update."
+                )
+            elif each.effect in HARMFUL or (each.effect is Effect.HIDES and (each.place.new or not ignored)):
                 remedy = (
                     "accept both forms until they have updated"
                     if "converted=" in each.remedy

@@ -61,6 +61,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
+    * `supplied`: the parameters of a client's method that the server fills.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
       they are unknown.
     """
@@ -79,6 +80,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     readable_schemas: tuple[int, ...] = ()
     defaults: bytes = b""
     retired_defaults: dict[str, str] = {}
+    supplied: tuple[str, ...] = ()
 
 
 class Declarations(Struct, frozen=True, omit_defaults=True):
@@ -249,7 +251,9 @@ class _Describer:
         declared, room = self.handler(method.signature), self._table.rooms.get(method.room)
         plain = _Describer(self._table, "", "sent")
         by = {each.name: plain._slot(each.member) for each in room.by} if room and method is room.join else {}
-        return replace(declared, shape=replace(declared.shape, slots=declared.shape.slots | by), targets=())
+        shape = replace(declared.shape, slots=declared.shape.slots | by)
+        supplied = tuple(each.name for each in method.signature.borrows if each.supplied)
+        return replace(declared, shape=shape, targets=(), supplied=supplied)
 
     def reply(self, signature: Signature) -> Declared:
         slot = Slot("result", self.shape(signature.returns))

@@ -98,7 +98,8 @@ class Game:
         exec(compile(source, "game.py", "exec", dont_inherit=True), names)
         self.sort = sort
         self.seen = names["seen"]
-        self.world = TestWorld([names["plugin"]])
+        self.plugin = names["plugin"]
+        self.world = TestWorld([self.plugin])
         self.ann = self.world.login("ann")
         self.bob = self.world.login("bob", apart_from=self.ann)
         self.subject = self._create()
@@ -350,3 +351,13 @@ def test_every_sort_of_class_has_every_capability(name, sort):
         return
     with pytest.raises((PluginLoadError, PluginWarning), match=difference.message):
         CAPABILITIES[name](sort)
+
+
+@pytest.mark.parametrize("sort", sorted(JOINED))
+def test_adopting_the_edition_advises_no_migration_of_caller(sort):
+    with pytest.warns(PluginWarning, match="the client chooses `caller`"):
+        released = Game(sort, "pass", "caller: Player", edition=0)
+    updated = Game(sort, "pass", "caller: Player")
+    with pytest.warns(UserWarning, match="the server now fills `caller`, and refuses") as reports:
+        released.world.use([updated.plugin])
+    assert not any("plugin.migrate" in str(each.message) for each in reports)
