@@ -6,6 +6,7 @@ latest before a handler runs in its partition, or a join or other operation reac
 
 Maintenance is an outage that is still growing. A room stores how much of it has been accounted for, and gets
 the rest if it is paused. Only an operation can pause or unpause it, so that holds for the whole rest.
+The exception is a gate that closes again while a reunited match lacks a member, which then gains some time.
 """
 
 from __future__ import annotations

@@ -32,6 +32,7 @@ from partition.features.sessions.auth.gate import (
     longest_retry_s,
     restoring,
 )
+from partition.features.sessions.session import caller_of_session
 from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.handlers.methods import Method
@@ -45,10 +46,12 @@ START: Final = "room.start"
 """The `method` that asks whether a match may start."""
 VISITOR_ADDRESS: Final = "192.0.2.1"
 """Reserved for documentation, so it is valid, but on nobody's allowlist."""
+RAISED: Final = "cs.raised"
+"""The code of a poll's answer if the gate has raised an exception."""
 
 
 class _Undecided(Exception):
-    """A gate has timed out or lacks a state, so its last answer stays in force."""
+    """A gate is broken, has timed out or lacks a state, so its last answer stays in force."""
 
 
 class GatePolls:
@@ -111,6 +114,7 @@ class GatePolls:
         if self._stops.maintenance is None:
             self._rooms.downtime.begin_maintenance()
         if not self._stops.is_closed:
+            self._core.pauses.forget_returns()
             self._gate.recheck_all()
         self._stops.close(longest_retry_s(refusal) + RECONNECT_GRACE_S)
 
@@ -136,7 +140,20 @@ class GatePolls:
                 raise _Undecided
             if error is not None and error.code == code:
                 return error
+            has_raised = error is not None and error.code == RAISED
+            if has_raised and method == LOGIN and self._stops.is_closed and self._fails_for_player(gate):
+                raise _Undecided  # an update during the maintenance has broken it, so still nobody can play
         return None
+
+    def _fails_for_player(self, gate: Method) -> bool:
+        """Whether a gate raises for a disconnected player too. They take turns, so that none decides."""
+        sessions = [each for each in self._core.sessions.all() if each.binding is None and not each.bot]
+        if not sessions:
+            return False
+        session = sessions[int(self._turn.now) % len(sessions)]
+        address = session.address or VISITOR_ADDRESS
+        error = self._gate.ask_one(gate, LOGIN, "", caller_of_session(session), address, session.claims)
+        return error is not None and error.code == RAISED
 
     def _find_visitor(self) -> Caller:
         """Return a user of this group whose name no player has taken, so that none can affect the answer."""
@@ -160,7 +177,7 @@ def _tolerant(gate: Method) -> Method:
         except ClientError:
             raise
         except Exception as error:
-            raise ClientError("refused", "the gate cannot judge a visitor") from error
+            raise ClientError("refused", "the gate cannot judge a visitor", code=RAISED) from error
         # A handler that returns draws from the seeded faults of a `TestWorld`, so polls would change what a
         # game's tests do. Only the code of an answer matters, and this one has none.
         raise ClientError("refused", "the gate has no objection")

@@ -155,7 +155,10 @@ class Gate:
         if self.is_restoring:
             return restoring()
         error = self._ask(LOGIN, replace(caller_of_session(session), build=build), address, session.claims)
-        if error is None or isinstance(error, GateFailed | Blocked):
+        if error is None or isinstance(error, Blocked):
+            return None
+        # Maintenance keeps the session, and a resume would restart the clock of a player who cannot move.
+        if isinstance(error, GateFailed) and not self._stops.is_closed:
             return None
         return self._turned_away(error, retries=True)
 

@@ -295,6 +295,41 @@ def test_a_gate_that_needs_a_real_player_causes_no_incident():
     assert not world.incidents
 
 
+def door_with(check):
+    door = Plugin("door", "1")
+
+    @door.gate
+    def ask(ctx: Context) -> object:
+        return check(ctx)
+
+    return door
+
+
+def replace_closed_gate(check):
+    world = TestWorld([game()], groups=1)
+    players = meet(world, "chess")
+    world.use([game(), door_with(lambda ctx: Refused("maintenance"))])
+    world.advance(5)
+    world.use([game(), door_with(check)])
+    world.advance(CLOSED_S)
+    return world, players
+
+
+def test_an_update_that_breaks_the_gate_does_not_end_the_maintenance():
+    world, players = replace_closed_gate(lambda ctx: ctx.typo)
+    assert the(world, "chess")["late_s"] is None
+    with pytest.raises(ClientError, match="try again later"):
+        world.resume(players[0])
+    world.use([game()])
+    resume(world, players)
+    assert left_s(world) > TURN_S - 5
+
+
+def test_a_gate_that_fails_only_for_the_visitor_ends_the_maintenance():
+    world, _ = replace_closed_gate(lambda ctx: {"ann": True, "bob": True}[ctx.user_name])
+    assert the(world, "chess")["late_s"] is not None
+
+
 def test_polls_draw_none_of_the_faults_of_a_test(world):
     with world.faults(errors=1.0) as injected:
         world.advance(3)
@@ -363,9 +398,26 @@ def test_a_player_who_alone_is_turned_away_loses(world, cause):
         maintenance(world, [bob])
         world.resume(bob)
         world.drop(bob)
-        world.advance(RETURN_S)
     world.advance(35)
     assert ratings(world)["bob"] < 1500 < ratings(world)["ann"]
+
+
+def test_quitting_does_not_pause_a_match_that_began_after_the_gate_opened(world):
+    maintenance(world, [])
+    ann, bob = meet(world, "duel")
+    world.drop(bob)
+    world.advance(1)
+    assert win(ann)["status"] == 0
+
+
+def test_a_match_pauses_again_if_the_gate_closes_again(world):
+    players = meet(world, "chess")
+    before = left_s(world)
+    for _ in range(2):
+        maintenance(world, players)
+        world.advance(20)
+        resume(world, players)
+    assert left_s(world) == pytest.approx(before, abs=0.5)
 
 
 # --- draining ---
