@@ -20,7 +20,9 @@ from typing import Any
 
 import pytest
 
+from connserver.admin.ledger import await_replay
 from connserver.client import Client, ClientError
+from connserver.config import Overrides, load_cluster
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.providers.apple import AppleServer
@@ -284,6 +286,7 @@ def test_every_balance_is_right_after_failures_and_a_restore(market: Market, tmp
         cluster.down()
         assert cluster.cli("reset", "--yes").returncode == 0
         cluster.up("--from", str(backup))
+        await_replay(load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state")), print)
         recover(cluster, market, tmp_path / "orders.csv")
         wait_for("the balances", lambda: net(balances(cluster)) == net(market.balances()), 120)
         assert {order.id for order in steam.charged()} == sold["steam"]

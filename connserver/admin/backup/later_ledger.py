@@ -33,7 +33,10 @@ def newest_ledger(
     with TemporaryDirectory(prefix=".newest-", dir=scratch) as folder:
         file = Path(folder, "newest.backup")
         assemble(repository, catalog, None, file, progress)
-        programs = Locations(config).storage_dir if config else Path(folder)
+        programs = Path(folder)
+        # The settings that `deploy` reads for another host have no state directory.
+        if config is not None and config.local.state_dir.is_dir():
+            programs = Locations(config).storage_dir
         backup = open_backup(file, programs, "", progress.show)
         return list(newest_images(backup, progress.show, MERGED_KINDS))
 

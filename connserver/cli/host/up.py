@@ -174,11 +174,15 @@ def _load_backup(
         take_over_backups,
     )
     from connserver.admin.restore.source import ledger_without_present
+    from connserver.storage.backup_file import require_signature
 
     def load_file(backup: Path, words: str = "", source_id: str = "") -> ClusterConfig:
         extract_missing(context, backup, file, adapt=True, quiet=as_json)
         config = _load_config(context, file)
         _check_start(config, yes=yes)
+        if is_loaded(config, Path(words) if words else backup.absolute()):
+            return config  # the file may be gone by now
+        require_signature(backup)
         warn = partial(echo, err=True)
         on_loaded = partial(take_over_backups, source_id=source_id)
         with TerminalProgress(quiet=as_json) as progress:
