@@ -17,6 +17,7 @@ from partition.features.rooms.watches import Watches
 from partition.features.scheduling.rewrites import Rewrites
 from partition.features.worlds.avatar_deletions import AvatarDeletions
 from partition.kernel.executor import Executor
+from partition.kernel.waiting.timer_order import TimerOrder
 from partition.objects.store import Store
 from partition.versions.compatibility.pending_work import WorkScan
 
@@ -73,6 +74,7 @@ MUTATIONS = {
     ),
     "losses_not_listed": Mutation((Executor, "list_lost", lambda *_, **__: None), "lost in silence"),
     "watchers_not_checked": Mutation((Watches, "_on_change", lambda *_: None), "sees what it may not"),
+    "timers_unordered": Mutation((TimerOrder, "holds", lambda *_: False), "has overtaken another"),
     "jobs_forgotten": Mutation((Jobs, "load", lambda jobs: None), "remains"),
 }
 

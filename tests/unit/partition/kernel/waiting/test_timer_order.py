@@ -40,9 +40,9 @@ def land(ctx: Context, me: Player, attacker: Player, number: int) -> None:
 
 @plugin.internal
 def repeat(ctx: Context, me: Player, time: float, step_s: float) -> None:
-    if step_s:
-        me.log.append(0)
-    ctx.timer("repeat").set(repeat, at=time + step_s, time=time + step_s, step_s=step_s)
+    me.log.append(0)
+    if len(me.log) < 100:
+        ctx.timer("repeat").set(repeat, at=time + step_s, time=time + step_s, step_s=step_s)
 
 
 @plugin.method("game.run")
@@ -246,3 +246,4 @@ def test_a_timer_that_forever_sets_itself_to_the_past_does_not_block_requests(ga
     monkeypatch.setattr(timer_order, "OVERDUE_TIMER_CHAIN", 10)
     game.do(game.ann, lambda ctx: ctx.timer("repeat").set(repeat, at=1, time=1, step_s=0))
     assert game.request("own")()["status"] == 0
+    assert game.log_after(0) == [0] * 11 + [99]
