@@ -6,7 +6,7 @@ int main() {
   me.gateways = {"none://"};
   for (const double rtt : {2.5, 4.0, 0.5}) {
     me.server_clock_.sample(0, 5000, rtt);
-    me.watch();
+    me.schedule_check();
     std::puts(std::to_string(me.silence_ms_).c_str());
   }
 }
