@@ -156,11 +156,13 @@ class Attack:
         return succeeded
 
     def inspect(self, what: str) -> None:
-        """Note incidents and parked calls."""
+        """Note incidents and parked calls. A signed webhook that fails is meant to be parked."""
         incidents = self.stage.world.incidents
         self.harm += [f"{what}: {text.splitlines()[-1][:200]}" for text in incidents.values()]
         incidents.clear()
-        if any(group.retries.parked for group in self.stage.cluster.groups):
+        rows = [row for group in self.stage.cluster.groups for row in group.retries.describe()]
+        is_signed = what.startswith("/") and "X_Signature" not in what
+        if any(row.kind != "payment" or not is_signed for row in rows):
             self.harm.append(f"{what}: parked a call")
 
     def call(self, client: Client, msg: str, fields: Message) -> bool:

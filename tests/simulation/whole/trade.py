@@ -43,6 +43,7 @@ NOT_OF_A_TRADE = {
     "primary.receive: _streams.outputs": "the log takes nothing for a long time, and clients are refused",
     "split.learn: _outbox.send": "the other group was split",
     "call_routing.send_after_commit: _outbox.send": "a method with `after_commit`",
+    "call_routing._move_local_to_outbox: _outbox.send": "local operations that outlast their turn",
     "call_routing.deliver_local: _outbox.send": "more than four mebibytes in one turn",
     "primary.receive_own_outbox: _intake.outbox_messages": "over a thousand local calls in one turn",
 }

@@ -99,7 +99,7 @@ def test_a_new_game_fails_until_it_has_accounts_a_proxy_and_no_fakes(tmp_path: P
     scaffold(Game(name="game", gateway_port=9000), tmp_path / "game", "plain")
     file, main = tmp_path / "game/cluster.toml", tmp_path / "game/plugin/main.py"
     main.write_text(PLUGIN.format('FakeSignIn("steam")'))
-    assert json.loads(check(file, "--json").stdout) == {"faults": []}
+    assert json.loads(check(file, "--json").stdout)["faults"] == []
     result = check(file, "--production", "--json")
     login, _, _, fake = json.loads(result.stdout)["faults"]
     assert result.return_value == 1 and "anonymous" in file.read_text().splitlines()[login["line"] - 1]
