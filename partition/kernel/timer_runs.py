@@ -150,6 +150,9 @@ class TimerRuns:
         if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
             self.timers.put_back(timer)
             (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
+            entry = self._outcomes.executor.retries.entries.get(timer.oid)
+            if entry is not None and entry.failure.is_parked:
+                self.timers.let_overtake(timer)
         else:
             self.repeat(timer, outcome)
         return outcome

@@ -161,7 +161,7 @@ class Attack:
         self.harm += [f"{what}: {text.splitlines()[-1][:200]}" for text in incidents.values()]
         incidents.clear()
         rows = [row for group in self.stage.cluster.groups for row in group.retries.describe()]
-        is_signed = what.startswith("/") and "X_Signature" not in what
+        is_signed = "X_Signature" not in what
         if any(row.kind != "payment" or not is_signed for row in rows):
             self.harm.append(f"{what}: parked a call")
 

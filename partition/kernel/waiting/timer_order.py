@@ -210,7 +210,7 @@ class TimerOrder:
             # A hundred timers with the same bug must not each wait for the retry after the circuit breaker.
             was_put_off = entry.failure.error.error == "timeout" and entry.failure.error.incident is None
             is_failing = self._retries.order.is_failing(entry.failure.method, self._turn.world_time)
-            return entry.failure.is_parked or is_failing or was_put_off
+            return is_failing or was_put_off
         now = self._turn.now
         if now - queue.head_since < PROBE_S:
             return False

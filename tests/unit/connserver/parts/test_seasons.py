@@ -35,7 +35,7 @@ def game(errors: list[Exception] | None = None, **options: Any) -> Plugin:
     """The prize handler raises each of `errors` once."""
     plugin = Plugin("game", "1")
 
-    @plugin.kind("player")
+    @plugin.kind("player", user=True)
     class Player(Object):
         places: list[int] = []  # noqa: RUF012
 

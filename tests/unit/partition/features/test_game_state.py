@@ -320,7 +320,7 @@ def test_only_a_games_state_needs_more_than_release_0_6_0():
         (Object, {"price": 0}, r"write class Live\(GameState\)"),
         (GameState, {}, "'price' needs a default"),
         (GameState, {"price": transient(0)}, "cannot be transient"),
-        (GameState, {"price": shared(0, roles=["staff"])}, "of a state to all its clients"),
+        (GameState, {"price": shared(0, roles=["staff"])}, "gets all of its shared fields"),
     ],
 )
 def test_a_class_that_cannot_work_is_refused(base, body, message):
