@@ -180,7 +180,8 @@ def _load_backup(
         extract_missing(context, backup, file, adapt=True, quiet=as_json)
         config = _load_config(context, file)
         _check_start(config, yes=yes)
-        if is_loaded(config, Path(words) if words else backup.absolute()):
+        source = Path(words) if words else backup.absolute()
+        if is_loaded(config, source):
             return config  # the file may be gone by now
         require_signature(backup)
         warn = partial(echo, err=True)

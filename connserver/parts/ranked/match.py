@@ -162,7 +162,7 @@ class RankedMatch(RoomObject):
         if member is None:
             return
         if self.phase == "playing" and self.away and ctx._is_paused(self):
-            # Staff, or whoever is back first, must not beat an opponent who cannot come.
+            # Staff, or the first player to return, must not beat an opponent who cannot come.
             raise Refused("paused", "the match waits for its players to return from maintenance")
         if member.key in self.ranked_excused:
             self.ranked_excused.remove(member.key)

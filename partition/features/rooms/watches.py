@@ -9,7 +9,7 @@ the hook could not decide. It sends no changes until its watchers are confirmed 
 Invariants:
 
 * A client receives a state of an object only if `on_watch` has allowed that client in that state. The change
-  that withdraws access is therefore never sent to it, whoever has made the change.
+  that withdraws access is therefore never sent to it, regardless of its source.
 * A refusal is the same whether the object is missing, cannot be watched, or refuses this user.
 """
 
