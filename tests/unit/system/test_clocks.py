@@ -39,7 +39,14 @@ def spin():
 )
 def test_a_handler_times_out(handler):
     started, on_interrupt = time.monotonic(), signal.getsignal(signal.SIGINT)
-    deadline = Deadline(0.05, lambda: deadline.charge(started, time.monotonic()) >= 0.05)
+
+    def is_overdue():
+        if deadline.charge(started, time.monotonic()) < 0.05:
+            return False
+        deadline.close()  # like a worker once its handler has ended, or the next alarm could hit `__exit__`
+        return True
+
+    deadline = Deadline(0.05, is_overdue)
     with pytest.raises(HandlerTimeout), deadline:
         handler()
     assert signal.getsignal(signal.SIGINT) is on_interrupt
