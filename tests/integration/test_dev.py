@@ -73,7 +73,7 @@ class Dev:
             [*CLI, "--state-dir", str(game.parent / "state"), "dev", "--port=0", "--lag=10", "--json"],
             cwd=game,
             stdout=subprocess.PIPE,
-            text=True,
+            bufsize=0,  # `select` would miss a buffered line
             env={**os.environ, "NO_COLOR": "1"},
         )
         self.urls = self.next(START_S)
@@ -84,6 +84,8 @@ class Dev:
         assert readable, f"dev said nothing for {timeout_s} s"
         answer = json.loads(self.process.stdout.readline())
         assert isinstance(answer, dict)
+        if "still checking" in str(answer.get("reload")):  # the progress of a check on a slow machine
+            return self.next(timeout_s)
         return answer
 
 
