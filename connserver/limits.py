@@ -95,6 +95,8 @@ WATCHERS_PER_OBJECT = 256
 """Sessions that may watch one object. Its `on_watch` runs for each of them whenever it changes."""
 MATCHES_PER_USER = 16
 """Rooms of one kind with a member limit and a tick handler that a user may be in: each one costs CPU time."""
+STAFF_ROLE = "staff"
+"""The role of the users who skip the waiting line."""
 GUEST_ROLE = "guest"
 """Role of anonymous users. A guest's object is deleted with their last session."""
 BOT_ROLE = "bot"
@@ -363,7 +365,15 @@ PLUGIN_FALLBACK_DELAY_S = 10.0
 directories.
 """
 LOGIN_WAIT_S = 5
-"""How long a login can wait for background functions. Clients then turn to another gateway anyway."""
+"""How long a login can wait for background functions."""
+LINE_LOGINS = 50_000
+"""Logins in the waiting line of one partition group. Further ones are refused with `full`."""
+LINE_LOGIN_BYTES = 8_192
+"""Size of a login, with its claims, that can stay in the waiting line for any time."""
+LINE_HOLD_S = 5
+"""How long a full game holds the login of a client that cannot wait in line, before it answers `full`."""
+LINE_MEMORY_S = 120
+"""How long a user who has left the waiting line keeps their place."""
 LOGIN_THREADS = 16
 """Threads of one worker for each background function that logins wait for, unless it names a queue."""
 MIN_HISTORY_BYTES = 16 << 20

@@ -197,6 +197,12 @@ class Gateway:
             return _OVERLOADED
         return _AVAILABLE if link.state is _LINK_OPEN else _UNAVAILABLE
 
+    def is_served(self, binding: Binding | None, now: float) -> bool:
+        """Whether this gateway reaches a worker for the connection's group."""
+        if binding is None or binding.group < 0:
+            return False
+        return not self._links[binding.group].is_missing(now)
+
     def assign_group(self, client: ClientProtocol, group: int) -> None:
         """Forward the client's next requests to this group."""
         binding = client.binding
@@ -323,6 +329,7 @@ class Gateway:
         if advice.clock is not None:
             self.context.clock.follow_remote(advice.clock)
         self.inputs.is_enabled |= advice.level >= FeatureLevel.INPUTS
+        self.context.has_line = advice.level >= FeatureLevel.RESTORES
         if advice.settings != self._settings:
             self.on_outdated()
         self._service.advised(advice.leave, self.loop.time(), at_once=advice.at_once)

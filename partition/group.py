@@ -39,7 +39,7 @@ from partition.features.ledger.replay import Replayer
 from partition.features.rooms.services import RoomServices
 from partition.features.scheduling.scheduler import Scheduler
 from partition.features.search.searches import Searches
-from partition.features.sessions.auth.logins import LoginMustWait
+from partition.features.sessions.auth.logins import GameFull, LoginMustWait
 from partition.features.sessions.auth.waiting_logins import WaitingLogins
 from partition.features.sessions.builtins import BuiltinServices
 from partition.features.sessions.client_calls import ClientCalls
@@ -216,7 +216,7 @@ class Group:
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs, self.searches, self._avatar_deletions, self.core.ledger,
-            self.replayer, rooms.watches,
+            self.replayer, rooms.watches, sessions.player_limit,
         )  # fmt: skip
         with self.turn.ended_by(lambda: None):  # the host cannot commit yet
             self._start_world_time()
@@ -395,9 +395,15 @@ class Group:
                 self.session_services.connections.on_closed(gateway, connection)
         except LoginMustWait as must_wait:
             self._logins.begin((gateway, connection), kind, sequence, body, must_wait)
+        except GameFull as full:
+            self._logins.line_up((gateway, connection), kind, sequence, body, full)
         except RequestMustWait as blocked:
             self._logins.hold((gateway, connection), kind, sequence, body, blocked.obstacle)
         self.router.deliver_local()
+
+    def has_login_backlog(self) -> bool:
+        """Whether verified logins wait for their hooks, so that no further ones should be started."""
+        return bool(self._logins.verified)
 
     def outbox_message(
         self, source: int, number: int, body: bytes, now: float, quarantined: ClientError | None = None

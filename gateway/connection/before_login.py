@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 from msgspec import Struct
 
@@ -50,6 +51,8 @@ class GatewayContext:
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
     workers_may_pause: bool = False
     """A debugger can stop the workers, so requests never time out, and keepalives keep clients waiting."""
+    has_line: bool = False
+    """Whether all workers know the waiting line, and so accept `next` in a `logout`."""
     rates: ClientRates = field(init=False)
     in_flight: int = field(init=False)
     logins: AddressLimit = field(init=False)
@@ -77,18 +80,35 @@ class FirstRequests(Struct, frozen=True):
     begins_session: bool
 
 
+class Greeting(Struct, frozen=True):
+    """What a client's `hello` means for its login. `line`: see `LoginRequest`."""
+
+    build: int = 0
+    line: bool = False
+
+
+NO_GREETING: Final = Greeting()
+
+
 def handle_before_login(
-    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext, build: int = 0
+    message: Message,
+    number: int,
+    address: str,
+    encoding: Encoding,
+    context: GatewayContext,
+    greeting: Greeting = NO_GREETING,
 ) -> LocalReply | FirstRequests:
     """Handle a message before login. Raises ClientError if it is invalid or needs a session.
 
-    `number` is the connection's number. `address` and `build` are the client's.
+    `number` is the connection's number. `address` and `greeting` are the client's.
     """
     match message["msg"]:
         case "hello":
             reply = replies.hello(message, context.limits, context.keepalive_ms, context.clock)
             if accepts_padding(message, encoding):
                 reply["wake_bytes"] = WAKE_BYTES
+            if context.has_line:
+                reply["line"] = True
             if context.is_dev:
                 reply["dev"] = True
             return LocalReply(reply)
@@ -103,12 +123,12 @@ def handle_before_login(
             identity = _identify(message, address, context)
             # the token has been verified; it must not get into any log
             shown = {name: value for name, value in message.items() if name != "token"}
-            return _login(identity, shown, number, address, encoding, context, build)
+            return _login(identity, shown, number, address, encoding, context, greeting)
         case "session.resume":
-            return _resume(message, number, address, encoding, context, build)
+            return _resume(message, number, address, encoding, context, greeting.build)
         case method if not context.authenticator.implicit or method == "logout":
             raise ClientError("unauthorized", f"{method!s} needs a session: send `login` first")
-    implicit = _login(_identify({}, address, context), None, number, address, encoding, context, build)
+    implicit = _login(_identify({}, address, context), None, number, address, encoding, context, greeting)
     implicit.items.append((RequestKind.CALL, pack(message)))
     return implicit
 
@@ -140,13 +160,19 @@ def _login(
     address: str,
     encoding: Encoding,
     context: GatewayContext,
-    build: int,
+    greeting: Greeting,
 ) -> FirstRequests:
     if message is not None and identity.proof is not None:
         message = _head(message)
     digest = context.secrets.digest(number)
     login = replace(
-        login_of(identity, address), next=digest, encoding=int(encoding), message=message, build=build
+        login_of(identity, address),
+        next=digest,
+        encoding=int(encoding),
+        message=message,
+        build=greeting.build,
+        line=greeting.line,
+        arrived=context.clock(),
     )
     group = home_of_user(login.user, context.groups)
     return FirstRequests(group, [(RequestKind.LOGIN, pack(login.fields()))], begins_session=True)

@@ -427,7 +427,7 @@ class ClientProtocol(asyncio.Protocol):
                 case CloseConnection():
                     self.close(effect)
                 case SendKeepalive() if not self.writer.is_blocked:
-                    self.writer.send(replies.KEEPALIVE)
+                    self.writer.send(replies.LOGIN_WAITING if effect.is_in_line else replies.KEEPALIVE)
                 case SendPing() if not self._transport.get_write_buffer_size():
                     self.writer.flush()
                     self.writer.write(self._framer.ping())
@@ -522,6 +522,7 @@ class ClientProtocol(asyncio.Protocol):
             sent=self.writer.sent_at,
             received=self.received_at if self._reading and self._framer.is_websocket else None,
             refusal=self._framer.unfinished,
+            is_served=self._gateway.is_served(binding, now),
         )
         self.perform(effects)
         if not self.machine.is_closed:

@@ -24,7 +24,9 @@ from connserver.protocol.model import Message, pack
 from gateway.admission import Allowance
 from gateway.connection import replies
 from gateway.connection.before_login import (
+    NO_GREETING,
     GatewayContext,
+    Greeting,
     LocalReply,
     accepts_padding,
     handle_before_login,
@@ -85,7 +87,12 @@ phone then wakes up only once.
 """
 
 LOGIN_KEEPALIVE_TIMEOUT_S: Final = 5.0
-"""A client that has waited this long for its login stops getting the keepalives of `waiting_ms`."""
+"""A client whose login has had no worker for this long stops getting the keepalives of `waiting_ms`."""
+
+IN_LINE_AFTER_S: Final = 3.0
+"""A client that can wait in line is told that it does after this time, which is longer than a failover."""
+IN_LINE_KEEPALIVE_S: Final = 10.0
+"""The keepalive interval from then on. At `waiting_ms`, a long line would take all of a gateway's time."""
 
 HTTP_IDLE_S: Final = 75.0
 """An HTTP connection is closed after this long without a request, or without the client reading its response.
@@ -123,13 +130,15 @@ class ConnectionMachine:
     `uses_padding`: see `client_protocol.py`. `ignores_input`: further bytes are discarded. `is_answering`: an
     HTTP request is being answered. `waiting_s`: the keepalive interval while the client waits for a reply.
     `_final_close`: how to close once every received message is answered. `_has_sent_close`: the client has
-    sent a close frame.
+    sent a close frame. `_login_served_at`: when its pending login was last known to have a worker.
     """
 
     __slots__ = (
-        "_build",
         "_final_close",
+        "_greeting",
         "_has_sent_close",
+        "_is_in_line",
+        "_login_served_at",
         "_may_resume",
         "_open_since",
         "_out",
@@ -169,7 +178,9 @@ class ConnectionMachine:
         self._refusal: ClientError | CloseConnection | None = None
         self._may_resume = False
         self._refused_logins = 0
-        self._build = 0
+        self._greeting = NO_GREETING
+        self._is_in_line = False
+        self._login_served_at = -inf
 
     @property
     def is_closed(self) -> bool:
@@ -435,7 +446,7 @@ class ConnectionMachine:
             if message["msg"] == "hello":
                 self._read_hello(message)
             step = handle_before_login(
-                message, self.number, self.address, self.encoding, context, self._build
+                message, self.number, self.address, self.encoding, context, self._greeting
             )
         except ClientError as error:
             self._out.send(replies.error_reply(message, error))
@@ -450,11 +461,13 @@ class ConnectionMachine:
         self._out.add(AssignGroup(step.group))
         if step.begins_session:
             self._step("login")
+            self._is_in_line = False
         self._out.requests().extend(step.items)
         return len(step.items)
 
     def _read_hello(self, message: Message) -> None:
-        self._build = read_build(message.get("build", self._build))
+        build = read_build(message.get("build", self._greeting.build))
+        self._greeting = Greeting(build, line=message.get("line") is True)
         self.reads_names_only = message.get("client") == NAMES_ONLY
         self.uses_padding = accepts_padding(message, self.encoding)
         if "waiting_ms" in message:
@@ -478,16 +491,29 @@ class ConnectionMachine:
         sent: float,
         received: float | None = None,
         refusal: Refuse | None = None,
+        is_served: bool = False,
     ) -> tuple[list[ConnectionEffect], float]:
         """Return the effects of all deadlines that have passed, and the time of the next one.
 
         `unfinished`: when an incomplete message began; `refusal`: the error for it. `oldest`: when the oldest
         unanswered request was received, or inf. `sent`: the time of the last write. `received`: the time of
-        the last read, if the client must answer pings.
+        the last read, if the client must answer pings. `is_served`: whether its group has a worker.
         """
         limits = context.limits
         keepalive_s = context.keepalive_ms / 1000
-        if unfinished is not None or context.workers_may_pause or self._awaits_reply(now, oldest):
+        is_logging_in = self.state is ConnectionState.LOGGING_IN and oldest != inf
+        if is_logging_in and is_served and not self.is_draining:
+            # The login is queued at the worker, and another gateway could only queue it again.
+            self._login_served_at = now
+            if self._greeting.line and not self._is_in_line and now - oldest >= IN_LINE_AFTER_S:
+                self._is_in_line = True
+                sent = -inf  # the client must learn now that keepalives become rare
+        if not self._has_sent_close:
+            oldest = max(oldest, self._login_served_at)  # also for the calls behind the login
+        is_in_line = is_logging_in and self._is_in_line
+        if is_in_line:
+            keepalive_s = min(keepalive_s, IN_LINE_KEEPALIVE_S)
+        elif unfinished is not None or context.workers_may_pause or self._awaits_reply(now, oldest):
             keepalive_s = min(keepalive_s, self.waiting_s)
         next_check = sent + keepalive_s
         if self._has_sent_close and self._final_close is not None and now - oldest >= CLOSE_GRACE_S:
@@ -497,7 +523,7 @@ class ConnectionMachine:
             return [], inf
         if now >= next_check:
             if self.encoding is not None:
-                self._out.add(SendKeepalive())
+                self._out.add(SendKeepalive(is_in_line))
             next_check = now + keepalive_s
         if received is not None:
             next_check = min(next_check, self._check_silence(received, now, context.keepalive_ms / 1000))
@@ -540,8 +566,8 @@ class ConnectionMachine:
         return self._pinged_at + keepalive_s
 
     def _awaits_reply(self, now: float, oldest: float) -> bool:
-        """Whether the client should keep waiting for a reply. After a slow login it should try another
-        gateway.
+        """Whether the client should keep waiting for a reply. If its login reaches no worker, it should try
+        another gateway.
         """
         return oldest != inf and (
             self.state is ConnectionState.BOUND or now - oldest < LOGIN_KEEPALIVE_TIMEOUT_S

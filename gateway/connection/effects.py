@@ -59,7 +59,9 @@ class CloseConnection(Struct, frozen=True):
 
 
 class SendKeepalive(Struct, frozen=True):
-    """Nothing was sent for `keepalive_ms`: send a `keepalive` event."""
+    """Nothing was sent for `keepalive_ms`: send a `keepalive` event, or else `login.waiting`."""
+
+    is_in_line: bool = False
 
 
 class SendPing(Struct, frozen=True):

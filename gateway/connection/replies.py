@@ -55,6 +55,9 @@ def goodbye(code: int, reason: str) -> Message:
 KEEPALIVE: Message = {"msg": "keepalive"}
 """Sent if nothing else was sent for `keepalive_ms`, so that clients and proxies keep the connection."""
 
+LOGIN_WAITING: Message = {"msg": "login.waiting"}
+"""The keepalive for a client that waits in line."""
+
 
 def integer_argument(message: Message, name: str, default: int) -> int:
     """An integer argument, also from an encoding without types; ClientError `bad_argument` if it is none."""

@@ -60,6 +60,7 @@ from partition.messages.operations import (
 )
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
+from partition.messages.slot_operations import PassSlot, SlotGrant, SlotReport
 from partition.messages.world_operations import (
     CallEntity,
     ChunkReplicas,
@@ -95,6 +96,7 @@ Known: TypeAlias = (
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
     | PlaceEntry | ApplyEntry | EntryStatus | AskReplay | ReplayEnded
+    | SlotReport | SlotGrant | PassSlot
 )  # fmt: skip
 
 

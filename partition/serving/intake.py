@@ -105,7 +105,9 @@ class Intake:
         self._deadline = deadline
         self._checked_runs = 0
         """`Dispatcher.runs` when descriptors were last checked."""
-        self.queue = RequestQueue(group.sessions, SendWindows(group.outbox), stopwatch)
+        self.queue = RequestQueue(
+            group.sessions, SendWindows(group.outbox), stopwatch, group.has_login_backlog
+        )
         self.arrivals_s = 0.0
         """The time that arriving requests have taken in this event loop iteration. The primary resets it."""
         self._interrupted_at = self._outbox_interrupted_at = inf
@@ -132,8 +134,8 @@ class Intake:
         """Execute queued requests for one time slice."""
         until = self._end_of_slice(self._interrupted_at)
         self._requests(self.queue.take(until), turn_full, None, are_new=False)
-        self._interrupted_at = self._stopwatch() if self.queue.ready else inf
-        if self.queue.ready:
+        self._interrupted_at = self._stopwatch() if self.queue.has_work else inf
+        if self.queue.has_work:
             self._budgets.fall_behind(self._group.dispatcher.clock())
 
     def _end_of_slice(self, interrupted_at: float) -> float:
@@ -161,7 +163,9 @@ class Intake:
         began = ended = stopwatch()
         until = began + TIME_SLICE_S if are_new else inf
         busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s if are_new else inf
-        may_wait = are_new and bool(queue.connections or queue.windows.full or began >= busy_at)
+        may_wait = are_new and bool(
+            queue.connections or queue.windows.full or began >= busy_at or group.has_login_backlog()
+        )
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished, after_inputs, have_inputs_run = True, False, False
         just_sent.clear()
@@ -193,15 +197,18 @@ class Intake:
                     group.request(boot, connection, kind, sequence, body, now)
                     self._check_descriptors()
                     # If this request has filled its sender's window, the sender's next one must wait.
-                    if just_sent and self._fill_windows(row):
+                    if just_sent and queue.fill_windows(row, just_sent):
                         may_wait = are_new
                 if group.turn_size > TURN_BYTES:
                     turn_full()
+                started = ended
                 if (ended := stopwatch()) >= busy_at:
                     may_wait = True
                     if ended >= until:
-                        # Let commits and ticks run. The next call continues `rows` where this one stops.
                         self._budgets.fall_behind(group.dispatcher.clock())
+                        if started < busy_at and kind != _INPUT:
+                            continue  # Queue the rest now, because nothing is read until `rows` has ended.
+                        # Let commits and ticks run. The next call continues `rows` where this one stops.
                         is_finished = False
                         break
             note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
@@ -210,17 +217,6 @@ class Intake:
                 self._budgets.charge_arrivals(began, stopwatch())
         self.arrivals_s += ended - began
         return is_finished
-
-    def _fill_windows(self, row: RequestRow) -> bool:
-        """Count a request's outbox messages, and return whether its sender must now wait."""
-        sender, windows, just_sent = (
-            self.queue.sender_of(row),
-            self.queue.windows,
-            self._group.outbox.just_sent,
-        )
-        while just_sent:
-            windows.add(sender, *just_sent.popitem())
-        return sender in windows.full
 
     def refuse(
         self, boot: int, items: Requests, resent: ResentRequests | None

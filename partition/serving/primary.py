@@ -453,7 +453,7 @@ class Primary:
         self._intake.arrivals_s = 0.0
         if self._requests.windows.in_flight:
             self._requests.unblock()
-        if self._requests.ready:
+        if self._requests.connections and self._requests.has_work:
             self._next_slice.mark()
         interval_s = self.group.send_interval_s
         if (

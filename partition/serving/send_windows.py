@@ -23,6 +23,7 @@ SWEEP_INTERVAL_S: Final = 1.0
 
 class _Window(Struct, gc=False):
     sender: Hashable
+    minimum: int
     in_flight: int = 0
     confirmed: float = 0.0
     """A count that decays with TARGET_DELAY_S, as of `confirmed_at`."""
@@ -41,14 +42,14 @@ class SendWindows:
         self._windows: dict[tuple[Hashable, int], _Window] = {}
         self._swept_at = 0.0
 
-    def add(self, sender: Hashable, target: int, number: int) -> None:
+    def add(self, sender: Hashable, target: int, number: int, minimum: int = MIN_WINDOW) -> None:
         """Count a request whose last message to `target` has this number."""
         window = self._windows.get((sender, target))
         if window is None:
-            window = self._windows[sender, target] = _Window(sender)
+            window = self._windows[sender, target] = _Window(sender, minimum)
         self.in_flight[target].append((number, window))
         window.in_flight += 1
-        if window.in_flight >= MIN_WINDOW + int(window.confirmed):
+        if window.in_flight >= window.minimum + int(window.confirmed):
             self.full.setdefault(sender, set()).add(target)
 
     def update(self, now: float) -> list[Hashable]:
@@ -63,7 +64,7 @@ class SendWindows:
                 window.confirmed = window.confirmed * exp((window.confirmed_at - now) / TARGET_DELAY_S) + 1
                 window.confirmed_at = now
                 targets = self.full.get(window.sender)
-                if targets and window.in_flight < MIN_WINDOW + int(window.confirmed):
+                if targets and window.in_flight < window.minimum + int(window.confirmed):
                     targets.discard(target)
                     if not targets:
                         del self.full[window.sender]

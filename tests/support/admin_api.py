@@ -83,6 +83,8 @@ def _check_world(admin: Admin, user: str, room: str) -> None:
         objects.GetLogPosition(group=home),
         *(objects.ListUndos(group=group) for group in admin.groups),
         players.ListErasures(group=home),
+        players.LimitPlayers(group=0, limit=0),
+        players.GetOccupancy(group=home),
         players.ListPlayerObjects(group=home, users=[user], kinds=[]),
         players.CloseRoom(group=host, room=room),
         players.KickUser(group=home, oid=player.oid),

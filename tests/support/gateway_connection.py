@@ -109,6 +109,7 @@ def fake_gateway(loop: Any) -> Any:
         refuses_clients=False,
         next_number=lambda: next(numbers),
         flush_soon=lambda writer: loop.call_soon(writer.flush),
+        is_served=lambda binding, now: False,
         worker_availability=lambda binding: None,
         disconnected=lambda client: None,
     )

@@ -22,6 +22,7 @@ from connserver.cli.find import admin, load
 from connserver.cli.game_data import moderation, privacy
 from connserver.cli.game_data.history import print_history
 from connserver.cli.game_data.player_details import show_command
+from connserver.cli.game_data.player_limit import limit_command
 from connserver.cli.game_data.time_options import PastTime
 from connserver.cli.game_data.user_argument import choose_user, login_option
 from connserver.cli.output import (
@@ -48,7 +49,7 @@ COLUMNS: Final[list[Column[User]]] = [
 ]
 
 
-@click.group("user", commands=[*moderation.COMMANDS, *privacy.COMMANDS, show_command])
+@click.group("user", commands=[*moderation.COMMANDS, *privacy.COMMANDS, limit_command, show_command])
 def user_command() -> None:
     """Manage users: roles, passwords, tokens, history and moderation (bans, mutes and reports).
 

@@ -26,6 +26,7 @@ from connserver.limits import ADMIN_ROWS, ROOM_NAME_CHARS, USER_NAME_CHARS
 RequiredUserName: TypeAlias = Annotated[
     str, Meta(min_length=1, max_length=USER_NAME_CHARS, description="the name of a user")
 ]
+LARGEST_PLAYER_LIMIT: Final = 100_000_000
 RoomName: TypeAlias = Annotated[str, Meta(max_length=ROOM_NAME_CHARS)]
 
 # --- users ---
@@ -174,6 +175,29 @@ class KickUser(Request[SessionsEnded]):
     command = Command("worker.kick", RunsOn.PRIMARY, mutates=True)
     group: int
     oid: Oid
+
+
+class Occupancy(AdminRecord):
+    """The limit on online players, or 0, and one group's players and waiting logins."""
+
+    limit: int
+    players: int
+    waiting: int
+
+
+class GetOccupancy(Request[Occupancy]):
+    """Count a group's players and waiting logins."""
+
+    command = Command("worker.occupancy", RunsOn.PRIMARY, mutates=False)
+    group: int
+
+
+class LimitPlayers(Request[Empty]):
+    """Set the limit on online players, or remove it with 0. It is sent to the first group."""
+
+    command = Command("worker.limit_players", RunsOn.PRIMARY, mutates=True)
+    group: int
+    limit: Annotated[int, Meta(ge=0, le=LARGEST_PLAYER_LIMIT)]
 
 
 # --- rooms ---

@@ -127,6 +127,8 @@ class LoginRequest(Record, kw_only=True, omit_defaults=True):
     * `build`: the build number from the client's `hello`.
     * `next`: the digest of the secret with which the client can resume the session on another connection.
     * `message`: the login message to reply to. Without it, the login is implicit.
+    * `arrived`: when the gateway received it, in Unix seconds. Gateways of earlier releases omit it.
+    * `line`: whether the client waits in line for any time, and wants to know its place.
     """
 
     user: str
@@ -140,6 +142,8 @@ class LoginRequest(Record, kw_only=True, omit_defaults=True):
     next: str = ""
     encoding: int | None = None
     message: dict[str, Any] | None = None
+    arrived: float = 0.0
+    line: bool = False
 
     def under_next_name(self) -> LoginRequest:
         """Return this login for the first of its `other_names`."""

@@ -57,7 +57,7 @@ class Expiry:
         if self._turn.now - self._at < EXPIRY_S:
             return
         all_rooms = self._members.delete_unused(guard)
-        if self._terminator.expire(guard, self._router) and all_rooms:
+        if self._terminator.expire(guard, self._router, has_time_left) and all_rooms:
             self._at = self._turn.now
 
     def next_due(self) -> float:

@@ -162,6 +162,8 @@ def logout(
 ) -> Message | None:
     """End the session; the connection is closed after the reply."""
     services.sessions.terminator.logout(session, request)
+    if name := str(fields.get("next") or ""):
+        services.sessions.player_limit.pass_on(session.user, named_id("user", name))
     return None
 
 
@@ -386,7 +388,7 @@ BUILTINS: dict[str, Builtin] = {
         ),
         opens_session=True,
     ),
-    "logout": Builtin(logout),
+    "logout": Builtin(logout, (argument("next", str, ""),)),
     "room.join": Builtin(room_join, (_ROOM, argument("history", int, 0)), rest=True),
     "room.leave": Builtin(room_leave, (_ROOM,)),
     "room.who": Builtin(room_who, (_ROOM, argument("after", str, ""), argument("limit", int, ROOM_WHO_PAGE))),

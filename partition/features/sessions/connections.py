@@ -85,7 +85,7 @@ class Connections:
         session = self._sessions.at(gateway, connection)
         if session is not None:
             self._sessions.disconnect(session)
-            self._presence.mark_lost(session)
+            self._presence.report_loss(session)
 
     def awaits_confirmation(self, gateway: int, connection: int) -> bool:
         """Whether the gateway will repeat the connection's requests, beginning with its resume."""

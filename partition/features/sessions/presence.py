@@ -1,8 +1,8 @@
 """Notifies plugins when users come and go, through the `on_…` hooks of user objects and rooms.
 
 A disconnected session is *lost* once plugins have been notified. That flag is stored, so a failover neither
-skips nor repeats the notification. The sessions of a crashed gateway are notified in batches, and one that
-resumes before its batch is never reported as lost.
+skips nor repeats the notification. Many sessions that disconnect at once are notified in batches, and one
+that resumes before its batch is never reported as lost.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from math import inf
 from connserver.plugin.declarations import Presence as Hook
 from connserver.protocol.ids import format_oid
 from partition.features.dispatcher import GroupOutcomes
+from partition.features.sessions.burst_budget import BurstBudget
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
@@ -40,7 +41,9 @@ class Presence:
         router: CallRouter,
         turn: TurnBuilder,
         hooks: UserHooks,
+        stopwatch: Callable[[], float],
     ) -> None:
+        self._budget = BurstBudget(stopwatch)
         self._hooks = hooks
         self._sessions = sessions
         self._memberships = memberships
@@ -75,6 +78,15 @@ class Presence:
         """Return 0 if notifications are queued, and otherwise infinity."""
         return 0.0 if self._unnotified else inf
 
+    def report_loss(self, session: Session) -> None:
+        """Notify plugins of a disconnect: now, unless a crowd is leaving."""
+        if self._budget.is_used_up:
+            self.queue_loss(session)
+            return
+        with self._budget.charge():
+            self.mark_lost(session)
+            self._router.deliver_local()  # the hooks of rooms count too
+
     def queue_loss(self, session: Session) -> None:
         """Queue the notification for one of many disconnected sessions. `run` delivers it in a later tick."""
         if self._concerns_plugins(session):
@@ -97,6 +109,8 @@ class Presence:
             if session is not None and session.binding is None:
                 key = key_of("loss of session", format_oid(session.oid))
                 self._router.run_timed(guard, key, "loss of session", partial(self.mark_lost, session, guard))
+                if not has_time_left():
+                    return
 
     def mark_lost(self, session: Session, guard: CrashGuard = NO_GUARD) -> None:
         """Mark a session as lost, and run `on_lost` if the user has no other connected session."""

@@ -11,6 +11,7 @@ from partition.features.sessions.auth.logins import Logins, new_user_limit
 from partition.features.sessions.auth.roles import UserRoles
 from partition.features.sessions.auth.token_roles import TokenRoles
 from partition.features.sessions.bots import Bots
+from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.connections import Connections
 from partition.features.sessions.direct_messages import DirectMessages
 from partition.features.sessions.erasures import Erasures
@@ -43,11 +44,14 @@ class SessionServices:
         self.roles = UserRoles(core.objects, sessions)
         profiles = Profiles(sessions, outcomes, router, core.user_hooks)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router, left_reason)
-        self.presence = Presence(sessions, memberships, outcomes, router, turn, core.user_hooks)
+        self.presence = Presence(
+            sessions, memberships, outcomes, router, turn, core.user_hooks, core.host.stopwatch
+        )
         self.gate = Gate(core, people, self.presence)
         self.terminator = SessionTerminator(
             sessions, memberships, self.presence, outcomes, self.roles, core.router, self.gate.keeps_out
         )
+        self.player_limit = PlayerLimit(core, self.terminator)
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
             objects=core.objects,
@@ -72,6 +76,7 @@ class SessionServices:
             token_roles=self.token_roles,
             erasures=self.erasures,
             gate=self.gate,
+            player_limit=self.player_limit,
             by_plugin=login_by_plugin,
             new_users=new_user_limit(limits, len(router.groups)),
         )

@@ -112,6 +112,10 @@ class Session(Struct):
     """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
     has_address: bool = True
     """False from a failover until that report."""
+    queued_resumes: int = 0
+    """The resumes of this session that wait for a busy worker."""
+    retry_by: float = 0.0
+    """When a client that has given up such a resume should have sent the next. This is not stored."""
 
     @property
     def token(self) -> str:

@@ -5,7 +5,7 @@ Invariant: a session is bound to at most one connection, and only a valid resume
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from itertools import takewhile
 from math import inf
 
@@ -28,6 +28,9 @@ MAX_RESUME_TOKENS = 16
 a client retries its resume at one gateway after another while the group has no primary.
 """
 
+RESUME_RETRY_S = 15.0
+"""The time in which a client library repeats a resume that it has given up."""
+
 
 class SessionRegistry:
     """All sessions of a group."""
@@ -43,6 +46,8 @@ class SessionRegistry:
         self._by_user: dict[int, dict[int, Session]] = {}
         self._by_login: OrderedDict[int, Session] = OrderedDict()
         """Client sessions, ordered by their latest login."""
+        self._client_sessions = Counter[int]()
+        """By user, the number of sessions other than those of bots."""
         self._disconnected: dict[int, Session] = {}
         self._bots: dict[int, Session] = {}
         self.granted_roles: dict[int, frozenset[str]] = {}
@@ -104,6 +109,7 @@ class SessionRegistry:
             self._bots[session.oid] = session
             return
         self._by_login[session.oid] = session
+        self._client_sessions[session.user] += 1
         if session.binding is None:
             self._disconnected[session.oid] = session
         else:
@@ -128,6 +134,23 @@ class SessionRegistry:
         """All sessions of a user."""
         return list(self._by_user.get(user, {}).values())
 
+    def with_token(self, token: str) -> Session | None:
+        """The session that this hashed resume token is valid for."""
+        oid, _, digest = token.partition(".")
+        session = self._by_oid.get(int(oid, 16))
+        if session is None or session.token_index(digest) < 0:
+            return None
+        return session
+
+    @property
+    def players(self) -> int:
+        """The number of users for whom `is_player` holds."""
+        return len(self._client_sessions)
+
+    def is_player(self, user: int) -> bool:
+        """Whether a user has a client's session, connected or not."""
+        return user in self._client_sessions
+
     def all(self) -> list[Session]:
         """All sessions, connected or not."""
         return list(self._by_oid.values())
@@ -145,6 +168,19 @@ class SessionRegistry:
     def is_too_old(self, session: Session) -> bool:
         """Whether a session's last login has expired."""
         return session.logged_in + self._max_age_s <= self.turn.now
+
+    def resume_queued(self, session: Session) -> None:
+        """Record that a valid resume waits for its turn."""
+        session.queued_resumes += 1
+
+    def resume_dequeued(self, session: Session) -> None:
+        """Record that such a resume is about to run, or was given up."""
+        session.queued_resumes -= 1
+        session.retry_by = self.turn.now + RESUME_RETRY_S
+
+    def is_resuming(self, session: Session) -> bool:
+        """Whether a session is disconnected only because this worker is busy."""
+        return session.queued_resumes > 0 or self.turn.now < session.retry_by
 
     def describe(self, session: Session) -> Message:
         """Return the fields of the reply to a login or resume."""
@@ -317,6 +353,10 @@ class SessionRegistry:
         self._by_login.pop(session.oid, None)
         self._changed_views.pop(session.oid, None)
         del self._by_oid[session.oid]
+        if not session.bot:
+            self._client_sessions[session.user] -= 1
+            if not self._client_sessions[session.user]:
+                del self._client_sessions[session.user]
         of_user = self._by_user[session.user]
         del of_user[session.oid]
         if not of_user:
@@ -329,7 +369,7 @@ class SessionRegistry:
         self._unbind(session)
         self._disconnected.pop(session.oid, None)
         session.binding = binding
-        session.expires = 0.0
+        session.expires = session.retry_by = 0.0
         self._by_binding[binding] = session
         self._write(session)
 
@@ -436,6 +476,7 @@ class SessionRegistry:
 
     def check_invariants(self) -> None:
         """The indexes agree, and every session is connected, disconnected or a bot's."""
+        assert self._client_sessions == Counter(session.user for session in self._by_login.values())
         for session in self._by_oid.values():
             disconnected = session.binding is None and not session.bot
             assert disconnected == (session.oid in self._disconnected), session

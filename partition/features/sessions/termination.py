@@ -21,6 +21,7 @@ from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.signals import Signal
 from partition.kernel.suspects import key_of
 from partition.kernel.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 from partition.messages.callers import SYSTEM_CALLER
@@ -41,6 +42,7 @@ class SessionTerminator:
         router: CallRouter,
         is_kept_out: Callable[[Session, CrashGuard], bool],
     ) -> None:
+        self.kicked: Signal[[int]] = Signal()
         self._is_kept_out = is_kept_out
         self._sessions = sessions
         self._memberships = memberships
@@ -49,14 +51,14 @@ class SessionTerminator:
         self._roles = roles
         router.handle(DeleteGuest, self._delete_guest)
 
-    def expire(self, guard: CrashGuard, router: CallRouter) -> bool:
+    def expire(self, guard: CrashGuard, router: CallRouter, has_time_left: Callable[[], bool]) -> bool:
         """End expired sessions. Return False if some remain for the next tick."""
         turn = self._sessions.turn
         max_size = turn.size + CLEANUP_BYTES_PER_TICK
         for session in self._sessions.expired(turn.now):
             if turn.size > max_size:
                 return False
-            if not self._sessions.is_too_old(session) and self._is_kept_out(session, guard):
+            if self._could_not_resume(session, guard):
                 self._sessions.disconnect(session)  # which starts another resume window
                 continue
             if session.binding is not None:
@@ -65,7 +67,14 @@ class SessionTerminator:
             self._presence.run_hook("on_expire", session, guard)
             key = key_of("end of session", format_oid(session.oid))
             router.run_timed(guard, key, "end of session", partial(self.end, session))
+            if not has_time_left():
+                return False
         return True
+
+    def _could_not_resume(self, session: Session, guard: CrashGuard) -> bool:
+        if self._sessions.is_too_old(session):
+            return False
+        return self._sessions.is_resuming(session) or self._is_kept_out(session, guard)
 
     def next_expiry(self) -> float:
         """Return when the next session expires."""
@@ -82,6 +91,7 @@ class SessionTerminator:
 
     def kick(self, user: int, spared: int = 0, *, deletes_guest: bool = True) -> int:
         """End all sessions of a user, except `spared`; returns how many there were."""
+        self.kicked.emit(user)
         sessions = [session for session in self._sessions.of_user(user) if session.oid != spared]
         for session in sessions:
             if session.binding is not None:

@@ -46,6 +46,7 @@ from partition.serving.commands import (
     client_api,
     job_requests,
     ledger_requests,
+    player_limit_requests,
     secret_requests,
     world_requests,
 )
@@ -464,6 +465,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     status.GetWorkerUsage.handled_by(_get_usage),
     status.AllowProfiler.handled_by(_allow_profiler),
     *ledger_requests.HANDLERS,
+    *player_limit_requests.HANDLERS,
     *secret_requests.HANDLERS,
     *world_requests.HANDLERS,
 )

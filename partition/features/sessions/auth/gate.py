@@ -150,6 +150,12 @@ class Gate:
         error = self._ask(LOGIN, caller, address, claims)
         return error and self._turned_away(error, retries=isinstance(error, Blocked))
 
+    def full_refusal(self) -> TurnedAway:
+        """Return the error for a login that cannot wait any longer for the limit on players."""
+        reason = "the game is full; try again shortly"
+        refusal = ClientError("refused", reason, code="full", retry_after_ms=MIN_RETRY_MS)
+        return self._turned_away(refusal, retries=False)
+
     def resume_refusal(self, session: Session, build: int, address: str) -> ClientError | None:
         """Return why a session may not continue on a new connection."""
         if self.is_restoring:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
-from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
+from connserver.limits import LINE_LOGINS, NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
 from connserver.plugin.results import Result
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.model import Message, Value
@@ -18,6 +18,7 @@ from partition.features.dispatcher import GroupOutcomes
 from partition.features.sessions.auth.gate import Gate, TurnedAway, restoring
 from partition.features.sessions.auth.login_handlers import bind_continuation, refuses_build
 from partition.features.sessions.auth.token_roles import TokenRoles
+from partition.features.sessions.capacity.player_limit import PlayerLimit
 from partition.features.sessions.erasures import Erasures
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.session import Session
@@ -50,6 +51,29 @@ class LoginMustWait(Exception):
         self.work = work
 
 
+class GameFull(Exception):
+    """A verified login must wait for the limit on players; see `waiting_logins`."""
+
+    def __init__(self, login: LoginRequest, user: int, grant: LoginGrant) -> None:
+        super().__init__("the game is full")
+        self.waited = Waited(login, grant, is_next=False)
+        self.user = user
+
+
+class Waited(NamedTuple):
+    """A login that returns from the waiting line: at its turn (`is_next`), or else to be refused.
+
+    It is not verified again, because a platform's ticket is valid only once, or only briefly.
+    """
+
+    login: LoginRequest
+    grant: LoginGrant
+    is_next: bool
+
+
+STALE_LOGIN_S = 30.0
+"""The credentials of a login that has waited for this long may have expired meanwhile."""
+
 LOGINS_HZ = 0.1
 """The rate limit for repeated logins within a session."""
 
@@ -79,6 +103,7 @@ class Logins:
         token_roles: TokenRoles,
         erasures: Erasures,
         gate: Gate,
+        player_limit: PlayerLimit,
         *,
         by_plugin: bool,
         new_users: AddressLimit,
@@ -91,10 +116,13 @@ class Logins:
         self._token_roles = token_roles
         self._erasures = erasures
         self._gate = gate
+        self.player_limit = player_limit
         self._by_plugin = by_plugin
         self._new_users = new_users
         self.finished: tuple[LoginRequest, Background, Result] | None = None
         """While a request runs again after LoginMustWait: its login, the work, and the result."""
+        self.waited: Waited | None = None
+        """Set while a login runs again after GameFull."""
 
     def login(self, gateway: int, connection: int, sequence: int, login: LoginRequest) -> None:
         """Open a session for a user. A repeated login gets the session that the first one opened."""
@@ -174,7 +202,7 @@ class Logins:
     ) -> tuple[LoginGrant, ClientError | None]:
         """Return what a login grants, and the error if a plugin or a limit on new users refuses it.
 
-        Raises LoginMustWait, so the request must not have had an effect yet.
+        Raises LoginMustWait and GameFull, so the request must not have had an effect yet.
         """
         if self._gate.is_restoring:  # first, because a client forgets credentials that are rejected
             return LoginGrant(), restoring()
@@ -186,16 +214,39 @@ class Logins:
         if is_new and memory is not None and not memory.has_room(stored):
             return LoginGrant(), memory.refusal("new users")
         grant, error = self._verify(user, name, login)
+        if error is not None and error.error == "unauthorized" and 0 < login.arrived <= now - STALE_LOGIN_S:
+            error = ClientError("unavailable", "the login has waited too long to be verified; log in again")
         roles = grant.roles.union(self._sessions.granted_roles.get(user, ()))
         if error is None and opens_session:
             caller = Caller(user=user, session=0, name=name, roles=roles, build=login.build)
             error = self._gate.login_refusal(caller, address, grant.claims)
         error = error or self._refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
+        if error is None and opens_session:
+            error = self._take_slot(user, roles, login, grant)
         if is_new and error is None:
             self._new_users.count(address, now)
         return grant, error
 
+    def _take_slot(
+        self, user: int, roles: frozenset[str], login: LoginRequest, grant: LoginGrant
+    ) -> ClientError | None:
+        waited = self._waited_for(login)
+        if self.player_limit.admit(user, roles, is_next=waited is not None and waited.is_next):
+            return None
+        if waited is not None and not waited.is_next:
+            return self._gate.full_refusal()
+        if len(self.player_limit.line.waiters) >= LINE_LOGINS:
+            return self._gate.full_refusal()
+        raise GameFull(login, user, grant)
+
+    def _waited_for(self, login: LoginRequest) -> Waited | None:
+        if self.waited is not None and self.waited.login == login:
+            return self.waited
+        return None
+
     def _verify(self, user: int, name: str, login: LoginRequest) -> tuple[LoginGrant, ClientError | None]:
+        if (waited := self._waited_for(login)) is not None:
+            return waited.grant, None
         grant = LoginGrant(
             frozenset(login.roles or ()), inf if login.until is None else login.until, login.claims
         )

@@ -2,7 +2,8 @@
 
 Authentication precedes every effect of a request, be it a login, a token renewal or an HTTP request.
 `LoginMustWait` therefore abandons the request, and it runs again with the function's result at hand, so that
-bans and limits are checked when it takes effect. These requests wait in the same way for a lent object.
+bans and limits are checked when it takes effect. These requests wait in the same way for a lent object,
+and logins for their turn in the waiting line.
 
 Invariant: nothing here is stored. A gateway resends its unanswered requests whenever it connects to a worker.
 """
@@ -18,11 +19,12 @@ from msgspec.structs import replace
 from connserver.cluster.messages import RequestKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
-from connserver.limits import LOGIN_LIMIT, LOGIN_WAIT_S, STALLED_LOAN_S, Limits
+from connserver.limits import LINE_HOLD_S, LINE_LOGIN_BYTES, LOGIN_LIMIT, LOGIN_WAIT_S, STALLED_LOAN_S, Limits
 from connserver.plugin.results import Result
 from connserver.runtime.rate_limits import AddressLimit
 from partition.features.core import Core
-from partition.features.sessions.auth.logins import LoginMustWait, Logins
+from partition.features.sessions.auth.logins import GameFull, LoginMustWait, Logins, Waited
+from partition.features.sessions.burst_budget import BurstBudget
 from partition.features.sessions.held_calls import HeldCalls
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers.effects import Background
@@ -38,18 +40,19 @@ from partition.objects.transaction import Blocked
 class _Wait:
     """`requests`: sequence → (kind, body), beginning with the one that waits.
 
-    For `finished`, see `Logins`.
+    For `finished` and `waited`, see `Logins`.
     """
 
     binding: Binding
     deadline: float
     requests: dict[int, tuple[int, bytes]]
     finished: tuple[LoginRequest, Background, Result] | None
+    waited: Waited | None
 
 
 @dataclass(slots=True, repr=False)
 class _WorkWait(_Wait):
-    """A wait for background work, rather than for a lent object."""
+    """A wait for background work, rather than for a lent object or a slot."""
 
     login: LoginRequest
     work: Background
@@ -72,6 +75,12 @@ class WaitingLogins:
         submit: Callable[[Background, Caller], None],
     ) -> None:
         self.waits: dict[Binding, _Wait] = {}
+        self.verified: dict[Binding, _Wait] = {}
+        """The waits whose work has finished in a crowd. Ticks continue them."""
+        self._timed: dict[Binding, _Wait] = {}
+        """The waits that have a deadline."""
+        self._budget = BurstBudget(core.host.stopwatch)
+        self._limit = logins.player_limit
         self._core = core
         self._logins = logins
         self._held = held
@@ -87,8 +96,8 @@ class WaitingLogins:
         """Hold a request, and start the work that it waits for."""
         now, work, is_http = self._core.turn.now, must_wait.work, kind == RequestKind.HTTP
         requests = {sequence: (kind, body)}
-        wait = _WorkWait(binding, now + LOGIN_WAIT_S, requests, None, must_wait.login, work, is_http)
-        self.waits[binding] = wait
+        wait = _WorkWait(binding, now + LOGIN_WAIT_S, requests, None, None, must_wait.login, work, is_http)
+        self.waits[binding] = self._timed[binding] = wait
         if not self._core.ticks.crash_guard.allows(_crash_key(binding), "login", "", ""):
             self._refuse(wait, ClientError("quarantined", "this connection's requests have crashed workers"))
         elif wait.is_http and (limited := self._abandoned.refusal(work.address, now)) is not None:
@@ -99,9 +108,27 @@ class WaitingLogins:
     def hold(self, binding: Binding, kind: int, sequence: int, body: bytes, obstacle: Blocked) -> None:
         """Hold a request until its obstacle is gone or has stalled."""
         core, finished = self._core, self._logins.finished
-        wait = _Wait(binding, core.turn.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished)
-        self.waits[binding] = wait
+        wait = _Wait(
+            binding, core.turn.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished, self._logins.waited
+        )
+        self.waits[binding] = self._timed[binding] = wait
         core.executor.wait(obstacle, Repeat(("request", binding), self._continue, (wait,)))
+
+    def line_up(self, binding: Binding, kind: int, sequence: int, body: bytes, full: GameFull) -> None:
+        """Hold a login until it gets a slot.
+
+        A client that cannot wait in line is held briefly, so that it can get a slot by trying again.
+        """
+        login = full.waited.login
+        wait = self.waits[binding] = _Wait(binding, inf, {sequence: (kind, body)}, None, full.waited)
+        arrived = min(login.arrived or inf, self._core.turn.now)
+        self._limit.line.join(binding, full.user, arrived, listens=login.line)
+        if not login.line or len(body) > LINE_LOGIN_BYTES:
+            self._refuse_soon(wait)
+
+    def _refuse_soon(self, wait: _Wait) -> None:
+        wait.deadline = self._core.turn.now + LINE_HOLD_S
+        self._timed[wait.binding] = wait
 
     def holds(self, binding: Binding, kind: int, sequence: int, body: bytes) -> bool:
         """Hold a request if it is behind a waiting login, and return whether it is."""
@@ -112,6 +139,8 @@ class WaitingLogins:
                 self._abandoned.count(wait.work.address, self._core.turn.now)
         elif wait is not None and sequence and kind != RequestKind.INPUT:  # others get no reply
             wait.requests.setdefault(sequence, (kind, body))
+            if wait.deadline == inf and len(wait.requests) > 1:
+                self._refuse_soon(wait)  # or the line could fill its gateway's room for unanswered requests
             return True
         return False
 
@@ -122,13 +151,22 @@ class WaitingLogins:
 
     def _drop(self, wait: _Wait) -> None:
         del self.waits[wait.binding]
+        self._timed.pop(wait.binding, None)
+        self.verified.pop(wait.binding, None)
+        self._limit.line.leave(wait.binding, self._core.turn.now)
         wait.requests = {}  # a thread that hangs keeps `wait` alive
 
     def finish(self, work: Background, result: Result) -> None:
         """Continue the login that started this work, unless it has timed out or lost its connection."""
         wait: _WorkWait = work.question
         wait.finished = wait.login, work, result
-        self._continue(wait)
+        if self.waits.get(wait.binding) is not wait:
+            return
+        if self.verified or self._budget.is_used_up:
+            self.verified[wait.binding] = self._timed.pop(wait.binding)
+            return
+        with self._budget.charge():
+            self._continue(wait)
 
     def _refuse(self, wait: _WorkWait, error: ClientError) -> None:
         """Fail a login without running its `then`, which could wait again."""
@@ -142,6 +180,7 @@ class WaitingLogins:
         logins = self._logins
         self._drop(wait)
         logins.finished = wait.finished
+        logins.waited = wait.waited
         ticks, is_late = core.ticks, False
         until = ticks.clock() + SHARE_S
         for sequence, (kind, body) in requests.items():
@@ -152,25 +191,45 @@ class WaitingLogins:
             self._execute(*wait.binding, kind, sequence, body, core.turn.now)
             if logins.finished is not None and isinstance(self.waits.get(wait.binding), _WorkWait):
                 self.waits[wait.binding].deadline = wait.deadline  # `then` waits for another function
-            logins.finished = None
+            logins.finished = logins.waited = None
             is_late = ticks.clock() >= until and wait.binding not in self.waits
             core.turn.end_if_large()
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """End the waits that have taken too long."""
-        for wait in list(self.waits.values()):
-            if wait.deadline <= self._core.turn.now:
-                if isinstance(wait, _WorkWait):
-                    reason = f"{wait.work.function} has not checked the login in {LOGIN_WAIT_S} s; try again"
-                    self._refuse(wait, ClientError("unavailable", reason, retry_after_ms=1000))
-                else:
-                    self._continue(wait)
-                if not has_time_left():
-                    return
+        """Continue the logins that can, and end the waits that have taken too long."""
+        if not self.waits:
+            return
+        while (ready := self._next_ready()) is not None:
+            self._continue(ready)
+            if not has_time_left():
+                break
+        now = self._core.turn.now
+        for wait in [wait for wait in self._timed.values() if wait.deadline <= now]:
+            if isinstance(wait, _WorkWait):
+                reason = f"{wait.work.function} has not checked the login in {LOGIN_WAIT_S} s; try again"
+                self._refuse(wait, ClientError("unavailable", reason, retry_after_ms=1000))
+            else:
+                self._continue(wait)
+            if not has_time_left():
+                return
+
+    def _next_ready(self) -> _Wait | None:
+        binding = self._limit.next_login()
+        if binding is None:
+            return next(iter(self.verified.values()), None)
+        wait = self.waits[binding]
+        assert wait.waited is not None
+        wait.waited = wait.waited._replace(is_next=True)
+        return wait
 
     def next_due(self) -> float:
-        """When the next login times out; infinity if none waits."""
-        return min(wait.deadline for wait in self.waits.values()) if self.waits else inf
+        """When a login can next continue or time out, or the line needs slots; infinity if none waits."""
+        if not self.waits:
+            return inf
+        if self.verified or self._limit.next_login() is not None:
+            return 0.0
+        deadline = min((wait.deadline for wait in self._timed.values()), default=inf)
+        return min(deadline, self._limit.next_due())
 
 
 def _crash_key(binding: Binding) -> int:

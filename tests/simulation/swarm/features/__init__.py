@@ -7,6 +7,7 @@ from tests.simulation.swarm.features.community import Community
 from tests.simulation.swarm.features.faults import Disks, Network, Nodes
 from tests.simulation.swarm.features.guilds import Guilds
 from tests.simulation.swarm.features.handlers import Handlers
+from tests.simulation.swarm.features.line import Line
 from tests.simulation.swarm.features.live import Live
 from tests.simulation.swarm.features.maintenance import Maintenance
 from tests.simulation.swarm.features.operations import Operations
@@ -34,6 +35,7 @@ FEATURES = (
     Payments,
     Live,
     Maintenance,
+    Line,
     Realm,
     Operations,
     Updates,

@@ -166,6 +166,7 @@ def test_login_is_forwarded_to_the_users_group_without_the_token() -> None:
                 "roles": ["gm"],
                 "claims": {"name": "Ann"},
                 "next": story.context.secrets.digest(5),
+                "arrived": WALL,
                 "encoding": int(Encoding.JSON),
                 "address": ADDRESS,
                 "message": {"msg": "login", "user": "ann", "id": 1},
@@ -614,6 +615,31 @@ def test_a_waiting_client_gets_keepalives_if_it_has_asked_for_them() -> None:
     assert story.check_deadlines(oldest=0.0, sent=18.0) == ([SendKeepalive()], 21.0)
     assert story.check_deadlines(unfinished=15.0, sent=19.5) == ([], 20.5)
     assert story.check_deadlines(sent=18.0) == ([], 48.0)
+
+
+def test_a_login_waits_for_as_long_as_its_group_has_a_worker() -> None:
+    story = Story()
+    story.receives({"msg": "hello", "waiting_ms": 1000}, {"msg": "login", "user": "ann"})
+    story.now = 500.0
+    assert story.check_deadlines(oldest=0.0, sent=499.0, is_served=True) == ([SendKeepalive()], 501.0)
+    story.now = 502.0  # during a failover
+    assert story.check_deadlines(oldest=0.0, sent=500.0) == ([SendKeepalive()], 503.0)
+    story.now = 500.0 + REPLY_TIMEOUT_S
+    assert TimeOutRequests() in story.check_deadlines(oldest=0.0, sent=505.0)[0]
+
+
+def test_a_client_that_waits_in_line_gets_few_keepalives_once_it_knows() -> None:
+    story = Story()
+    story.receives({"msg": "hello", "waiting_ms": 1000, "line": True}, {"msg": "login", "user": "ann"})
+    story.now = 2.0
+    assert story.check_deadlines(oldest=0.0, sent=1.0, is_served=True) == ([SendKeepalive()], 3.0)
+    story.now = 3.0
+    assert story.check_deadlines(oldest=0.0, sent=2.5, is_served=True) == ([SendKeepalive(True)], 13.0)
+    story.now = 13.0
+    assert story.check_deadlines(oldest=0.0, sent=3.0) == ([SendKeepalive(True)], 23.0)
+    story.machine.bound()
+    story.now = 14.0
+    assert story.check_deadlines(oldest=13.5, sent=13.0, is_served=True) == ([SendKeepalive()], 15.0)
 
 
 def test_an_unanswered_request_times_out() -> None:

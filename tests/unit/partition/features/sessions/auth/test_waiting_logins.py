@@ -283,3 +283,25 @@ def test_http_requests_wait_and_hanging_up_does_not_evade_the_rate_limit(gateway
         gateway.http("wrong", connection)
         gateway.send(RequestKind.GONE, 2, connection=connection)
     assert gateway.replies() == ["rate_limited"] and len(gateway.jobs) == allowed
+
+
+def test_a_login_is_not_verified_again_after_the_waiting_line() -> None:
+    gateway = Gateway()
+    gateway.group.session_services.player_limit.change(1)  # without slots until the next tick
+    gateway.login()
+    assert gateway.answer() == []
+    gateway.group.tick(gateway.world.now)
+    assert gateway.replies() == [["buyer"]] and not gateway.jobs
+
+
+@pytest.mark.parametrize(("waited_s", "error"), [(1, "unauthorized"), (60, "unavailable")])
+def test_a_ticket_that_may_have_expired_in_a_queue_is_not_rejected_for_good(waited_s, error) -> None:
+    gateway = Gateway()
+    fields = {
+        "user": "ann",
+        "proof": {"token": "stolen"},
+        "message": {},
+        "arrived": gateway.world.now - waited_s,
+    }
+    gateway.send(RequestKind.LOGIN, 1, pack(fields))
+    assert gateway.answer() == [error]

@@ -1,0 +1,21 @@
+"""Operations on the limit on online players."""
+
+from __future__ import annotations
+
+from connserver.admin.client import Admin
+from connserver.cluster.admin_api.players import GetOccupancy, LimitPlayers, Occupancy
+
+
+def limit_players(admin: Admin, limit: int) -> None:
+    """Set the limit, or remove it with 0."""
+    admin.call(LimitPlayers(group=0, limit=limit))
+
+
+def occupancy(admin: Admin) -> Occupancy:
+    """Return the limit, and the players and waiting logins of the whole game."""
+    groups = [admin.call(GetOccupancy(group)) for group in admin.groups]
+    return Occupancy(
+        limit=groups[0].limit,
+        players=sum(group.players for group in groups),
+        waiting=sum(group.waiting for group in groups),
+    )
