@@ -12,7 +12,7 @@ from typing import Final
 
 from connserver.admin.drill.judge import Judge
 from connserver.admin.drill.session import DrillSession
-from connserver.errors import ClusterError, ConnServerError
+from connserver.errors import ClientError, ClusterError, ConnServerError
 
 SEND_INTERVAL_S: Final = 0.005
 """Interval for sending the operations that are due."""
@@ -63,6 +63,11 @@ class Load:
             try:
                 await asyncio.gather(*(session.enter(JOIN_TIMEOUT_S) for session in sessions))
             except (ConnServerError, TimeoutError) as error:
+                if isinstance(error, ClientError) and error.code == "full":
+                    raise ClusterError(
+                        f"the game is too full for the drill's {len(sessions)} sessions; nothing was killed. "
+                        "Run it later, or raise the limit with `cs-cluster user limit`"
+                    ) from None
                 raise ClusterError(
                     "the drill's sessions could not log in and join their rooms; nothing was killed: "
                     f"{str(error) or 'a join got no reply'}"

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from connserver.protocol.encodings import Encoding
 
 REPLY_TIMEOUT_S: Final = 10.0
-DRAIN_TIMEOUT_S: Final = 5.0
+"""Longer than a full game holds a login before it refuses it."""
 """How long to wait for outstanding replies after the end of input."""
 ASCII_WHITESPACE: Final = " \t\r\n"
 """Only these are stripped from a message, because other white space can be part of its last value."""
@@ -248,7 +248,7 @@ class Terminal:
 
     def _finish(self) -> int:
         self._client.finish()
-        deadline = time.monotonic() + DRAIN_TIMEOUT_S
+        deadline = time.monotonic() + REPLY_TIMEOUT_S
         while not self._client.closed and (remaining_s := deadline - time.monotonic()) > 0:
             self._receive(remaining_s)
         return int(self._failed)

@@ -19,6 +19,7 @@ from connserver.devtools.bench import wire
 from connserver.devtools.bench.connections import Connection, Connections
 from connserver.devtools.bench.job import Job
 from connserver.devtools.bench.reporter import REPORT_INTERVAL_S, Reporter, read_job
+from connserver.devtools.bench.result import GAME_FULL_TEXT
 
 MAX_CONCURRENT_LOGINS: Final = 64
 LOGIN_TIMEOUT_S: Final = 30.0
@@ -284,6 +285,8 @@ class Generator:
             self._ready.remove(client)
         else:
             self._logging_in -= 1
+            if GAME_FULL_TEXT in reason:  # each further login would be held for seconds, and then refused
+                self._waiting.clear()
 
     # --- the process that started this one --------------------------------------------------------------
 

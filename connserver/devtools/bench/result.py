@@ -19,6 +19,8 @@ LATE_MS: Final = 20.0
 # The target is a server of any release, and the generators count its refusals by their text.
 CONNECTION_LIMIT_TEXT: Final = "too many connections"
 ADDRESS_LIMIT_TEXT: Final = "from this address; try again"
+GAME_FULL_REMEDY: Final = "raise the limit on online players with `cs-cluster user limit`"
+GAME_FULL_TEXT: Final = "the game is full"
 
 
 @dataclass(slots=True)
@@ -117,6 +119,8 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
             "a gateway refused clients: raise connections_per_address (or connections) in [limits], "
             "or use fewer --clients"
         )
+    if any(GAME_FULL_TEXT in error for error in result.errors):
+        lines.append(f"only some clients got in: {GAME_FULL_REMEDY}")
     if any(ADDRESS_LIMIT_TEXT in error for error in result.errors):
         lines.append(
             "this machine has reached a limit for its address: raise logins_per_minute and "

@@ -21,7 +21,7 @@ from connserver.devtools.bench import wire
 from connserver.devtools.bench.cost import ServerProcesses
 from connserver.devtools.bench.job import Job
 from connserver.devtools.bench.reporter import REPORT_INTERVAL_S
-from connserver.devtools.bench.result import Result, add, notes
+from connserver.devtools.bench.result import GAME_FULL_REMEDY, GAME_FULL_TEXT, Result, add, notes
 from connserver.errors import ClusterError
 
 WARM_UP_REPORTS: Final = 4
@@ -153,6 +153,8 @@ def run(
         interruption.stop = lambda: None
     if not result.clients and not interruption.happened:
         problems = "; ".join(result.errors) or "no reply"
+        if GAME_FULL_TEXT in problems:
+            problems += f", or {GAME_FULL_REMEDY}"
         raise ClusterError(f"{job.load}: no client could log in and begin: {problems}")
     if job.script and not result.timeline and not interruption.happened:
         problems = "; ".join(result.errors) or "`play` must keep playing until it is cancelled"

@@ -56,6 +56,7 @@ class ScriptGenerator:
         self._clients: list[MeasuredClient] = []
         self._playing: list[asyncio.Task[None]] = []
         self._login_slots = asyncio.Semaphore(MAX_CONCURRENT_LOGINS)
+        self._is_game_full = False
         self._start: asyncio.Future[float] = loop.create_future()
         self._stop: asyncio.Future[float] = loop.create_future()
 
@@ -86,12 +87,13 @@ class ScriptGenerator:
 
     async def _log_in(self, number: int) -> None:
         async with self._login_slots:
-            if self._stop.done():
+            if self._stop.done() or self._is_game_full:
                 return
             try:
                 client = await MeasuredClient(self._job, number, self._reporter).open()
             except ClientError as error:
                 self._reporter.count_error(f"{error.error}: {error.reason}")
+                self._is_game_full |= error.code == "full"
             except Unreachable as error:
                 self._reporter.count_error(str(error))
             else:

@@ -283,3 +283,19 @@ def test_a_refused_drill_kills_nothing_and_deletes_its_players(monkeypatch: pyte
         run_drill(operator(world), plan, None, print, on_kill=pytest.fail)
     users = [image.oid for group in world._cluster.groups for image in group.store.images("user")]
     assert users == [named_id("user", ann.user)]
+
+
+def test_a_drill_in_a_full_game_names_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    class FullLine(MutingLine):
+        def reply(self, message: Any, **_: Any) -> None:
+            super().reply(message, status=1, error="refused", gate=True, code="full", reason="")
+
+    async def connect(*arguments: Any) -> Line:
+        return FullLine(*arguments[-2:])
+
+    monkeypatch.setattr("connserver.client.shell.open_transport", connect)
+    judge = Judge({"s0": "den"})
+    sessions = [DrillSession("s0", "den", ["127.0.0.1:9000"], None, judge)]
+    plan = Plan(sessions, sessions, judge, 200, 0)
+    with pytest.raises(ClusterError, match="cs-cluster user limit"):
+        run_drill(operator(TestWorld([])), plan, None, print, on_kill=pytest.fail)

@@ -111,6 +111,7 @@ class TestAdvice:
                 "per_address",
             ),
             ({"errors": Counter(["rate_limited: at most 5 a second"])}, 50, "rate_hz"),
+            ({"errors": Counter(["refused: the game is full; try again shortly"])}, 50, "user limit"),
             ({"generator_cores": 0.97}, 50, "--processes 2"),
             ({"skipped": 40}, 50, "could not keep up"),
         ],
