@@ -650,6 +650,7 @@ constexpr int SAY_OPEN_EVERY_IDS = 32;
 constexpr int CONNECTIONS_PER_CALL = 32;
 constexpr int SILENCE_MS = 4500;
 constexpr int LIVE_SILENCE_MS = 3000;
+constexpr int LINE_SILENCE_MS = 30000;
 constexpr int LIVE_TICK_HZ = 1;
 constexpr int FIRST_PAUSE_MS = 50;
 constexpr int LONGEST_PAUSE_MS = 4000;
@@ -1891,6 +1892,10 @@ class Client final : public Shared {
   /// The game's gate has turned the client away, with a `code` such as `maintenance` or `outdated`. If
   /// `retries`, the client tries again by itself; otherwise it ends.
   std::function<void(const std::string& code, const std::string& reason, bool retries)> on_turned_away;
+  /// The login has a new place in the waiting line, counted from 1, or 0 while it is unknown. The client waits
+  /// for a full game only if you set this before `open`. `open_s` is suspended meanwhile, and `close` leaves
+  /// the line.
+  std::function<void(int place)> on_waiting;
   /// Reports a likely mistake in the program, such as an input that the server has rejected.
   std::function<void(const std::string& text)> on_warning = [](const std::string& text) {
     std::fprintf(stderr, "ConnServer: %s\n", text.c_str());
@@ -1946,8 +1951,8 @@ class Client final : public Shared {
     events_.last = 0;
     failures_ = silent_gateways_ = 0;
     late_login_until_ = 0;
-    const double usual_s = 5.0 * static_cast<double>(std::max<std::size_t>(2, gateways.size()));
-    open_until_ = now_ + detail::ms(open_s > 0 ? open_s : usual_s);
+    place_.reset();
+    restart_open_timeout();
     opening_ = std::move(done);
     begin_connection();
   }
@@ -1966,7 +1971,8 @@ class Client final : public Shared {
       if (player.empty() || player == user_) return detail::run(done, reply);
       if (state_ != State::ready)
         return detail::run(done, detail::failed("session_closed", "the client was closed"));
-      send({{"msg", "logout"}});
+      const Value logout = {{"msg", "logout"}};
+      send(passes_slots_ ? detail::with(logout, "next", player) : logout);
       state_ = State::closed;  // without callbacks, because the client does not end
       abandon_session("session_closed", "the client has signed in as another player");
       open(player,
@@ -2063,7 +2069,13 @@ class Client final : public Shared {
   static constexpr int UNREAD_BYTES = 1 << 18;
   static constexpr std::size_t LONGEST_MESSAGE = 1 << 26;
 
+  void restart_open_timeout() {
+    const double usual_s = 5.0 * static_cast<double>(std::max<std::size_t>(2, gateways.size()));
+    open_until_ = now_ + detail::ms(open_s > 0 ? open_s : usual_s);
+  }
+
   void step() {
+    if (is_in_line_) restart_open_timeout();
     if (opening_ && now_ >= open_until_)
       return end("unreachable", "no session: " + (failure_.empty() ? "no answer" : failure_));
     if (!transport_) {
@@ -2097,6 +2109,7 @@ class Client final : public Shared {
 
   void set_state(State to) {
     state_ = to;
+    is_in_line_ = false;
     link_->deferred.push_back([this, to] { detail::run(on_state, to); });
   }
 
@@ -2137,9 +2150,10 @@ class Client final : public Shared {
     set_state(State::entering);
     schedule_check();
     hello_at_ = clock();
-    send({{"msg", "hello"}, {"protocol", 1}, {"client", "connserver-cpp/1 any-keys"}, {"waiting_ms", 1000},
-          {"numbers", true}, {"unread_bytes", UNREAD_BYTES}, {"padding", true}, {"build", build},
-          {"compact", compact && transport_->receives_binary()}});
+    const Value hello = {{"msg", "hello"}, {"protocol", 1}, {"client", "connserver-cpp/1 any-keys"},
+                         {"waiting_ms", 1000}, {"numbers", true}, {"unread_bytes", UNREAD_BYTES}, {"padding", true},
+                         {"build", build}, {"compact", compact && transport_->receives_binary()}};
+    send(on_waiting ? detail::with(hello, "line", true) : hello);
     if (token_.empty()) return send_login();
     Value::List rooms;
     std::size_t size = 0;
@@ -2191,6 +2205,7 @@ class Client final : public Shared {
     // On a slow line, each check waits for a round trip, or no ping could be answered in time.
     const Ms slow_line_ms = static_cast<Ms>(CHECKS * server_clock_.latest_rtt() * 1000);
     silence_ms_ = is_slow ? PATIENT_MS : std::clamp<Ms>(slow_line_ms, usual_ms, PATIENT_MS);
+    if (is_in_line_) silence_ms_ = detail::LINE_SILENCE_MS;
     checks_ = checks;
     check_at_ = now_ + silence_ms_ / CHECKS;
     if (state_ == State::ready && !checks && !is_live && calls_.empty())
@@ -2272,7 +2287,18 @@ class Client final : public Shared {
     });
   }
 
+  /// Handles a new place in the waiting line, or a heartbeat, which has none.
+  void wait_in_line(const Value& event) {
+    if (state_ != State::entering) return;
+    is_in_line_ = true;
+    restart_open_timeout();
+    const int place = static_cast<int>(event["place"].integer(place_.value_or(0)));
+    if (place != place_) link_->deferred.push_back([this, place] { detail::run(on_waiting, place); });
+    place_ = place;
+  }
+
   void login_reply(const Value& reply) {
+    is_in_line_ = false;
     const std::string &error = reply["error"].text(), &reason = reply["reason"].text();
     if (error.empty()) return session_ready(reply);
     if (reply["gate"].truth()) return turn_away(reply);
@@ -2289,6 +2315,7 @@ class Client final : public Shared {
     const Reply refusal = detail::reply_of(message);
     const Ms wait_ms = message["retry_after_ms"].integer();
     const bool retries = !opening_ && wait_ms > 0;
+    place_.reset();
     link_->deferred.push_back(
         [this, refusal, retries] { detail::run(on_turned_away, refusal.code, refusal.reason, retries); });
     if (retries) return lost(refusal.reason, 0, wait_ms);
@@ -2301,6 +2328,7 @@ class Client final : public Shared {
     token_ = reply["resume"].text();
     if (!keep.empty()) save_login(detail::with(login_, "user", user_));
     ready_since_ = now_;
+    place_.reset();
     schedule_renewal(reply["login_again_s"].number(-1), 0);
     set_state(State::ready);
     if (is_new) link_->deferred.push_back([this] { detail::run(on_logged_in_again); });
@@ -2660,6 +2688,8 @@ class Client final : public Shared {
       game_state(message["state"].text()).change(message);
     else if (msg == "session.refused" && message["n"].is_null())
       turn_away(message);
+    else if (msg == "login.waiting" && message["n"].is_null())
+      wait_in_line(message);
     else if (msg == "room.rejected")
       rejected(message["room"].text(), message["method"].text(), detail::reply_of(message));
     else if (msg.compare(0, 5, "room.") == 0 && message["room"].is_text())
@@ -2673,6 +2703,7 @@ class Client final : public Shared {
     message_bytes_ = static_cast<std::size_t>(reply["limits"]["message_bytes"].integer(65536));
     const std::optional<double> sent_at = std::exchange(hello_at_, {});
     if (!sent_at) return;  // it answers a later hello, which only lists the open calls
+    passes_slots_ = reply["line"].truth();
     if (const std::int64_t bytes = reply["wake_bytes"].integer(); bytes > 0 && bytes <= MAX_WAKE_BYTES)
       wake_bytes_ = static_cast<std::size_t>(bytes);
     if (reply["time_ms"].is_number())
@@ -2731,6 +2762,9 @@ class Client final : public Shared {
   Value late_login_;                  // whose token came too late for its connection; it is sent at most once
   Ms late_login_until_ = 0;
   std::optional<OnReply> opening_;  // while `open` has not ended
+  bool is_in_line_ = false;         // the gateway has sent `login.waiting` for the pending login or resume
+  std::optional<int> place_;        // the last one reported; like the place itself, it outlasts a connection
+  bool passes_slots_ = false;       // this gateway accepts `next` in a logout
   Reply over_ = detail::failed("session_closed", "open() has not been called");
   bool is_updating_ = false;
   std::string failure_;

@@ -13,6 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
 
@@ -159,14 +160,18 @@ class Bridge:
             return asyncio.run_coroutine_threadsafe(_awaited(request), self._loop)
 
     def _result(self, future: Future[T], problem: str) -> T:
-        try:
-            return future.result(self._timeout_s)
-        except TimeoutError:
-            if not future.cancel():
+        wait_s = self._timeout_s
+        while True:
+            with suppress(TimeoutError):
+                return future.result(wait_s)
+            if future.done():  # the request itself may have raised the TimeoutError
                 return future.result()
-            refusal = self.client.turned_away
-            cause = f"; the game has turned the client away: {refusal.reason}" if refusal else ""
-            raise TimeoutError(f"{problem} within {self._timeout_s:g} s{cause}") from None
+            loop = self._loop
+            wait_s = self.client._machine.extra_time_s(self._timeout_s, loop.time()) if loop else 0
+            if not wait_s and future.cancel():
+                refusal = self.client.turned_away
+                cause = f"; the game has turned the client away: {refusal.reason}" if refusal else ""
+                raise TimeoutError(f"{problem} within {self._timeout_s:g} s{cause}")
 
     def ensure_session(self) -> None:
         """Log in before a read. A game loop only starts its first login, and does not wait for it."""
@@ -178,6 +183,8 @@ class Bridge:
 
     def _new_client(self) -> Client:
         callbacks: dict[str, Any] = {"on_state": self._on_state, "on_turned_away": self._on_turned_away}
+        if self.options.get("on_waiting") is not None:
+            callbacks["on_waiting"] = partial(self._notify, "on_waiting")
         if self.game_loop and callable(token := self.options.get("token")):
             callbacks["token"] = partial(_fetch_token, token)
         return Client(*self._gateways, **(self.options | callbacks))

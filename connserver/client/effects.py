@@ -89,4 +89,13 @@ class StateChanged:
     error: Exception | None = None
 
 
-ClientEffect: TypeAlias = Connect | Disconnect | Send | SendInput | Answered | StateChanged | TurnedAway
+@dataclass(frozen=True, slots=True)
+class PlaceChanged:
+    """The login has a new place in the waiting line; 0 if it is unknown."""
+
+    place: int
+
+
+ClientEffect: TypeAlias = (
+    Connect | Disconnect | Send | SendInput | Answered | StateChanged | TurnedAway | PlaceChanged
+)

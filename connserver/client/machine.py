@@ -6,6 +6,7 @@
   Any received bytes count as activity, so a large or slow reply does not trigger this.
 * An idle client pings less often the longer it has been idle, until the gateway's `keepalive` messages
   arrive first and make pings unnecessary.
+* A login in the waiting line has no timeout. The client only watches for the gateway's heartbeats.
 
 Times are in monotonic seconds. `attempt` numbers the connections, so that late events from an earlier
 connection can be ignored.
@@ -20,12 +21,21 @@ from typing import Any, Final
 
 from connserver import __version__
 from connserver.client.clock import Clock
-from connserver.client.effects import ClientEffect, Connect, Disconnect, Send, SendInput, State, StateChanged
+from connserver.client.effects import (
+    ClientEffect,
+    Connect,
+    Disconnect,
+    PlaceChanged,
+    Send,
+    SendInput,
+    State,
+    StateChanged,
+)
 from connserver.client.events import LoggedInAgain, TurnedAway
 from connserver.client.reading import error_of, integer, number, text
 from connserver.client.room import Room
 from connserver.client.session import RETRYABLE, Session
-from connserver.client_constants import SLOW_TOKEN_MS, TOKEN_WAIT_MS
+from connserver.client_constants import LINE_SILENCE_MS, SLOW_TOKEN_MS, TOKEN_WAIT_MS
 from connserver.errors import SessionClosed, SessionExpired, SessionKicked, SessionReplaced
 from connserver.limits import (
     CLIENT_BACKOFF_S,
@@ -77,6 +87,7 @@ class Machine:
     * `silence_s`: a fixed silence timeout, or None to adapt it to the client's activity.
     * `compact`: the indexes of the addresses at which to request compact state updates.
     * `build`: the version of the application, or 0.
+    * `line`: wait in line if the game is full or busy, instead of being turned away.
     """
 
     def __init__(
@@ -91,6 +102,7 @@ class Machine:
         silence_s: float | None = None,
         compact: Container[int] = (),
         build: int = 0,
+        line: bool = False,
     ) -> None:
         self.state = State.NEW
         self.limits = Limits()
@@ -111,6 +123,14 @@ class Machine:
         self._fixed_silence_s = silence_s
         self._compact = compact
         self._build = build
+        self._wants_line = line
+        self._is_in_line = False
+        """Whether the gateway has sent `login.waiting` for the pending login or resume."""
+        self._left_line_at = -inf
+        self._place: int | None = None
+        """The last place that was reported. Like the place itself, it outlasts a connection."""
+        self._passes_slots = False
+        """Whether this gateway accepts `next` in a logout."""
         self._wake_bytes = 0
         """The size of a message that wakes this gateway at once; 0 if every message does."""
         self._input_at = -inf
@@ -195,12 +215,12 @@ class Machine:
         self._send_due(now)
         return self._take_effects()
 
-    def start_over(self, now: float) -> list[ClientEffect]:
-        """Log out, and log in on a new connection with what `login` returns now."""
+    def start_over(self, user: str, now: float) -> list[ClientEffect]:
+        """Log out, and log in on a new connection as `user`, whose fields `login` returns now."""
         if self.state in (State.LEAVING, State.OVER):
             raise SessionClosed("the client was closed")
         if self.state is State.READY:
-            self._send({"msg": "logout"})
+            self._send({"msg": "logout", "next": user} if self._passes_slots else {"msg": "logout"})
         self._out.append(Disconnect(self._attempt))
         self._session.disconnected()
         self._session.abandon()
@@ -218,6 +238,15 @@ class Machine:
             self._end(SessionClosed("the client was closed"))
         return self._take_effects()
 
+    def extra_time_s(self, timeout_s: float, now: float) -> float:
+        """Return how much longer to wait after one of the application's timeouts has expired.
+
+        A timeout is suspended in the waiting line, and starts afresh when the client has left it.
+        """
+        if self._is_in_line:
+            return timeout_s
+        return max(0.0, self._left_line_at + timeout_s - now)
+
     # --- events ---------------------------------------------------------------------------------------------
 
     def opened(self, attempt: int, now: float) -> list[ClientEffect]:
@@ -232,6 +261,8 @@ class Machine:
                 hello["compact"] = True
             if self._build:
                 hello["build"] = self._build
+            if self._wants_line:
+                hello["line"] = True
             self._send({**hello, "protocol": PROTOCOL_VERSION, "waiting_ms": CLIENT_KEEPALIVE_MS})
             self._send_login(now)
         return self._take_effects()
@@ -319,6 +350,8 @@ class Machine:
     @property
     def _silence_s(self) -> float:
         """The silence timeout. It is raised once every gateway has timed out, as the network may be slow."""
+        if self._is_in_line:
+            return max(LINE_SILENCE_MS / 1000, self._fixed_silence_s or 0)
         usual_s = CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S
         # On a slow line, each check waits for a round trip, or no ping could be answered in time.
         slow_line_s = min(CHECKS * self.clock.latest_rtt, CLIENT_LOGIN_TIMEOUT_S)
@@ -356,10 +389,12 @@ class Machine:
     # --- connections ----------------------------------------------------------------------------------------
 
     def _connect(self, now: float) -> None:
+        self._leave_line(now)
         self.state = State.CONNECTING
         self._attempt += 1
         self._last_error = ""
         self._wake_bytes = 0
+        self._passes_slots = False
         self._wake_at = now + CLIENT_LOGIN_TIMEOUT_S
         self._record_activity(now)
         self._out.append(Connect(self._attempt, self._address))
@@ -371,6 +406,7 @@ class Machine:
     def _on_closed(self, code: int, reason: str, now: float, wait_s: float = 0.0) -> None:
         """Handle the end of a connection: end the client, or back off and try the next gateway."""
         self.last_failure = self._last_error or reason or f"closed with code {code}"
+        self._leave_line(now)
         self._session.disconnected()
         match self.state:
             case State.LEAVING:
@@ -406,6 +442,7 @@ class Machine:
         if self.state not in (State.NEW, State.WAITING):
             self._out.append(Disconnect(self._attempt))
         self.state = State.OVER
+        self._is_in_line = False
         self._token_asked_at = None
         self._wake_at = inf
         self._session.disconnected()
@@ -429,8 +466,27 @@ class Machine:
         else:
             self._send({"msg": "login", **login})
 
+    def _wait_in_line(self, event: Message) -> None:
+        """Handle a new place in the waiting line, or a heartbeat, which has none."""
+        if self.state is not State.ENTERING:
+            return
+        self._is_in_line = True
+        self._wake_at = inf
+        place = integer(event, "place", self._place or 0)
+        if place != self._place:
+            self._place = place
+            self._out.append(PlaceChanged(place))
+
+    def _leave_line(self, now: float) -> None:
+        if self._is_in_line:
+            self._left_line_at = now  # first, because a `SyncClient` reads both from another thread
+            self._is_in_line = False
+
     def _on_login_reply(self, reply: Message, now: float) -> None:
         """Handle the reply to `login` or `session.resume`."""
+        if self._is_in_line:
+            self._leave_line(now)
+            self._wake_at = now + CLIENT_LOGIN_TIMEOUT_S  # for the login that follows a failed resume
         if reply["status"] == 0 and text(reply, "resume"):
             self._ready_since = now
             self._on_session_ready(reply, now)
@@ -454,6 +510,7 @@ class Machine:
             return
         reason, wait_s = text(refusal, "reason"), integer(refusal, "retry_after_ms") / 1000
         retries = self._had_session and wait_s > 0
+        self._place = None
         self._out.append(TurnedAway(text(refusal, "code"), reason, retries))
         if retries:
             self._drop_connection(reason, now, wait_s)
@@ -462,6 +519,7 @@ class Machine:
 
     def _on_session_ready(self, reply: Message, now: float) -> None:
         self.state = State.READY
+        self._place = None
         self._wake_at = inf
         is_new_session = self._had_session and not self._session.token
         self._session.token = text(reply, "resume")
@@ -534,6 +592,7 @@ class Machine:
     def _on_hello_reply(self, reply: Message) -> None:
         self._keepalive_s = max(1.0, integer(reply, "keepalive_ms", int(KEEPALIVE_S * 1000)) / 1000)
         self._wake_bytes = min(integer(reply, "wake_bytes", self._wake_bytes), MAX_WAKE_BYTES)
+        self._passes_slots |= reply.get("line") is True
         limits = reply.get("limits")
         if isinstance(limits, dict):
             values = {name: integer(limits, name, default) for name, default in asdict(Limits()).items()}
@@ -546,6 +605,8 @@ class Machine:
             self._on_closed(integer(message, "code"), text(message, "reason"), now)
         elif name == "session.refused" and "n" not in message:  # a plugin's own events are numbered
             self._on_turned_away(message, now)
+        elif name == "login.waiting" and "n" not in message:
+            self._wait_in_line(message)
         elif name != "keepalive":
             self._session.received(name, message)
 
@@ -565,4 +626,5 @@ class Machine:
         assert not self._out, "effects were left behind"
         assert self.state is not State.OVER or not any(self._session.calls)
         assert self.state is not State.READY or self._session.token
-        assert (self._wake_at < inf) == (self.state not in (State.NEW, State.READY, State.OVER))
+        is_untimed = self._is_in_line or self.state in (State.NEW, State.READY, State.OVER)
+        assert (self._wake_at == inf) == is_untimed

@@ -14,7 +14,7 @@ import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
-from typing import Any, Final, Self, assert_never, cast
+from typing import Any, Final, Self, TypeVar, assert_never, cast
 
 from websockets.exceptions import WebSocketException
 
@@ -24,6 +24,7 @@ from connserver.client.effects import (
     ClientEffect,
     Connect,
     Disconnect,
+    PlaceChanged,
     Send,
     SendInput,
     State,
@@ -55,6 +56,8 @@ from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import MAX_NESTING_DEPTH, Message, Value, check_message
 from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import WATCH_PREFIX
+
+T = TypeVar("T")
 
 _log = logging.getLogger("connserver.client")
 
@@ -96,8 +99,10 @@ class Client(Shares[S]):
     * `on_state`: called when the state becomes `READY`, `WAITING` (reconnecting; calls are queued) or `OVER`.
     * `build`: the version of your client as a whole number, which plugins read as `ctx.build`.
     * `on_turned_away`: called with a `TurnedAway` each time that the game's gate turns the client away.
+    * `on_waiting`: if set, the client waits in line while the game is full or busy. It is called with each
+      new place, counted from 1, or with 0 while the place is unknown.
 
-    The attribute `turned_away` has the gate's latest refusal until the client is let in, and otherwise None.
+    The attribute `turned_away` has the gate's latest refusal until the client is let in or waits in line.
     On a client, `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
 
@@ -118,6 +123,7 @@ class Client(Shares[S]):
         compact: bool = True,
         build: int = 0,
         on_turned_away: Callable[[TurnedAway], object] | None = None,
+        on_waiting: Callable[[int], object] | None = None,
     ) -> None:
         super().__init__()
         if not gateways:
@@ -148,11 +154,13 @@ class Client(Shares[S]):
             silence_s=silence_s,
             compact=websockets if compact and self._encoding is Encoding.JSON else (),
             build=build,
+            line=on_waiting is not None,
         )
         link = Link(self._world_time, lambda: self._machine.clock.rtt, self._check_input, self._send_once)
         self._worlds = Worlds(self._session, link, self._add_task)
         self._on_state = on_state
         self._on_turned_away = on_turned_away
+        self._on_waiting = on_waiting
         self.turned_away: TurnedAway | None = None
         self._answers: dict[int, asyncio.Future[Answered]] = {}
         self._joins_called = self._joins_started = 0
@@ -207,6 +215,8 @@ class Client(Shares[S]):
         `timeout_s` defaults to 5 s per address, with a minimum of 10 s. Raises `Unreachable` if no gateway
         accepts the client in time, and `ClientError` if the login is rejected. Exceptions from the `token`
         function propagate.
+
+        The timeout is suspended in the waiting line. To leave the line, call `close` or cancel this call.
         """
         if self._ready is not None:
             raise RuntimeError("a client can be opened only once; create another one")
@@ -222,7 +232,7 @@ class Client(Shares[S]):
         result = await self.call(method, **fields)
         if (user := text(result, "user")) and user != self.user:
             self._user = user
-            await self._log_in(self._machine.start_over(self._now()), None)
+            await self._log_in(self._machine.start_over(user, self._now()), None)
         return result
 
     async def _log_in(self, effects: list[ClientEffect], timeout_s: float | None) -> None:
@@ -230,18 +240,18 @@ class Client(Shares[S]):
             timeout_s = CLIENT_OPEN_S * max(2, len(self._addresses))
         if self._ready is None or self._ready.done():  # otherwise, another `sign_in` waits for it
             self._ready = asyncio.get_running_loop().create_future()
+        ready = self._ready
         self._perform(effects)
         try:
-            await asyncio.wait_for(asyncio.shield(self._ready), timeout_s)
-        except TimeoutError:
-            is_from_token = self._ready.done() and isinstance(self._ready.exception(), TimeoutError)
-            await self.close()
-            if is_from_token:
-                raise
-            tried = ", ".join(map(str, self._addresses))
-            raise Unreachable(
-                f"no session at {tried} within {timeout_s:g} s: {self._machine.last_failure}"
-            ) from None
+            await asyncio.wait([ready], timeout=timeout_s)
+            while not ready.done() and (extra_s := self._machine.extra_time_s(timeout_s, self._now())):
+                await asyncio.wait([ready], timeout=extra_s)
+            if not ready.done():
+                tried = ", ".join(map(str, self._addresses))
+                raise Unreachable(
+                    f"no session at {tried} within {timeout_s:g} s: {self._machine.last_failure}"
+                )
+            ready.result()
         except BaseException:
             await self.close()
             raise
@@ -493,6 +503,9 @@ class Client(Shares[S]):
                     self.turned_away = effect
                     if self._on_turned_away is not None:
                         asyncio.get_running_loop().call_soon(self._on_turned_away, effect)
+                case PlaceChanged():
+                    self.turned_away = None
+                    _call_back("on_waiting", self._on_waiting, effect.place)
                 case _:
                     assert_never(effect)
         self._set_timer()
@@ -595,12 +608,18 @@ class Client(Shares[S]):
                 self._ready.exception()  # mark it retrieved, or asyncio warns if `open` is not waiting
             elif state is State.READY:
                 self._ready.set_result(None)
-        if self._on_state is not None:
-            try:
-                self._on_state(state)
-            except Exception as failure:
-                report = {"message": "`on_state` failed", "exception": failure}
-                asyncio.get_running_loop().call_exception_handler(report)
+        _call_back("on_state", self._on_state, state)
+
+
+def _call_back(option: str, callback: Callable[[T], object] | None, value: T) -> None:
+    """Call the application at once, so that it sees places and states in order. Report its exception."""
+    if callback is None:
+        return
+    try:
+        callback(value)
+    except Exception as failure:
+        report = {"message": f"`{option}` failed", "exception": failure}
+        asyncio.get_running_loop().call_exception_handler(report)
 
 
 def _with_lists(value: Any, depth: int = MAX_NESTING_DEPTH) -> Any:

@@ -33,7 +33,10 @@ class SyncClient(SyncShares):
 
     With `game_loop=True`, call `update` once per frame, and read state only in that thread. State then stays
     the same between two updates, and all callbacks run inside `update`. Otherwise, every read returns the
-    latest state, and `on_state` and `on_turned_away` run in the client's thread.
+    latest state, and `on_state`, `on_turned_away` and `on_waiting` run in the client's thread.
+
+    With `on_waiting`, a blocking call has no time limit while the client waits in line. To leave the line,
+    call `close` from that callback or from another thread.
 
     `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
@@ -160,7 +163,7 @@ class SyncClient(SyncShares):
 
     @replaceable_property
     def turned_away(self) -> TurnedAway | None:
-        """The latest refusal by the game's gate, until the client is let in or starts over; else None."""
+        """The gate's latest refusal, until the client is let in, waits in line or starts over; else None."""
         return self._bridge.read("turned_away", lambda: self._bridge.client.turned_away)
 
     def close(self) -> None:

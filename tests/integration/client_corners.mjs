@@ -63,6 +63,33 @@ async function clock(story) {
 }
 
 const stories = {
+  async "a hidden tab, whose timers are a minute late, returns to the waiting line"() {
+    await clock(async next => {
+      const sockets = [], places = [];
+      class Socket {
+        constructor() { sockets.push(this); }
+        close() { socketActivity++; }
+        async tell(place) {
+          this.onopen();
+          await soon();
+          this.onmessage({ data: JSON.stringify({ msg: "login.waiting", place }) });
+          await soon();
+        }
+      }
+      const me = new Client("a:1", { WebSocket: Socket, onwaiting: place => places.push(place) });
+      const opening = me.open();
+      await sockets[0].tell(9);
+      next(60_000);
+      assert.equal(me.state, "waiting");
+      assert.throws(next, TypeError, "no timeout may run before the next connection");
+      while (sockets.length < 2) await soon();
+      await sockets[1].tell(8);
+      assert.deepEqual(places, [9, 8]);
+      assert.equal(Math.round(next()), 30_000);
+      me.close();
+      await assert.rejects(opening, { why: "closed" });
+    });
+  },
   async "onstate can close the client"() {
     const played = await play({ onstate: state => state === "waiting" && played.me.close() });
     played.sockets[0].cut();

@@ -25,6 +25,7 @@ async function all(stream) {
 
 const changes = [];
 const refusals = {};  // by client, those that no step has read yet
+const places = {};  // in the waiting line, likewise
 const place = (me, room, state) => state ? me.gameState(state) : room ? me.room(room) : me;
 
 const steps = {
@@ -34,8 +35,11 @@ const steps = {
     const token = options?.tokenMs && (() => new Promise(done => setTimeout(done, options.tokenMs, `t${++tokens}`)));
     refusals[as] = [];
     const onturnedaway = refusal => { refusals[as].push(refusal); changed(); };
-    const me = await Client.open(gateways, { user, token, onstate: () => changed(), onturnedaway, ...options });
+    places[as] = [];
+    const onwaiting = options?.line && (place => { places[as].push(place); changed(); });
+    const me = new Client(gateways, { user, token, onstate: () => changed(), onturnedaway, onwaiting, ...options });
     clients.set(as, me);
+    await me.open(options?.openMs);
     return { user: me.user };
   },
   call: (me, { method, fields }) => me.call(method, fields),
@@ -82,6 +86,10 @@ const steps = {
   async turned_away(_, { as }) {
     while (!refusals[as].length) await new Promise(told => { changed = told; });
     return refusals[as].shift();
+  },
+  async waiting(_, { as }) {
+    while (!places[as].length) await new Promise(told => { changed = told; });
+    return places[as].shift();
   },
   async apart(me) { while (me.state === "ready") await new Promise(told => { changed = told; }); },
   who: (me, { room }) => me.room(room).who(),

@@ -20,7 +20,7 @@ from websockets.datastructures import Headers
 from websockets.http11 import Request, Response
 
 from connserver import client as connserver_client
-from connserver.client import Client, ClientError, RoomChange, SessionOver, State, TurnedAway
+from connserver.client import Client, ClientError, RoomChange, SessionOver, State, TurnedAway, Unreachable
 
 Step = dict[str, Any]
 HERE = Path(__file__).parent
@@ -54,6 +54,7 @@ class InPython:
         self._clients: dict[str, Client] = {}
         self._changed = asyncio.Event()
         self._refusals: dict[str, asyncio.Queue[TurnedAway]] = {}
+        self._places: dict[str, asyncio.Queue[int]] = {}
 
     async def do(self, step: Step) -> Step:
         try:
@@ -63,6 +64,8 @@ class InPython:
             error_fields = {"kind": kind, "error": error.error, "reason": error.reason, "code": error.code}
             wait = {"retry_after_ms": error.retry_after_ms}
             return {"error": {**error_fields, **wait, "mayHaveRun": error.may_have_run}}
+        except Unreachable:
+            return {"error": {"kind": "SessionOver", "why": "unreachable"}}
         except SessionOver as error:
             why = type(error).__name__.removeprefix("Session").lower()
             return {"error": {"kind": "SessionOver", "why": why, "mayHaveRun": error.may_have_run}}
@@ -75,6 +78,7 @@ class InPython:
             return await asyncio.sleep(options["tokenMs"] / 1000, next(tokens))
 
         self._refusals[step["as"]] = asyncio.Queue()
+        self._places[step["as"]] = asyncio.Queue()
         new_client = self._clients[step["as"]] = Client(
             *step["gateways"],
             user=step["user"],
@@ -87,9 +91,10 @@ class InPython:
             compact=options.get("compact", True),
             build=options.get("build", 0),
             on_turned_away=self._refusals[step["as"]].put_nowait,
+            on_waiting=self._places[step["as"]].put_nowait if options.get("line") else None,
             on_state=lambda _: self._changed.set(),
         )
-        await new_client.open()
+        await new_client.open(options["openMs"] / 1000 if "openMs" in options else None)
         return {"user": new_client.user}
 
     async def _call(self, step: Step) -> Any:
@@ -187,6 +192,9 @@ class InPython:
 
     async def _turned_away(self, step: Step) -> Any:
         return await self._refusals[step["as"]].get()
+
+    async def _waiting(self, step: Step) -> Any:
+        return await self._places[step["as"]].get()
 
     async def _state(self, step: Step) -> Any:
         room = self._clients[step["as"]].room(step["room"])

@@ -74,6 +74,35 @@ def test_a_page_waits_for_maintenance_and_offers_a_reload_when_outdated(tmp_path
         assert cluster.down() == 0
 
 
+def test_a_page_waits_in_line_and_keeps_its_slot_across_maintenance(tmp_path: Path) -> None:
+    game = tmp_path / "game"
+    scaffold(Game(name="game", gateway_port=9000), game)
+    rules = game / "plugin/main.py"
+    rules.write_text(rules.read_text() + GATE)
+    settings = f'[gateway]\nfiles = "{game / "web"}"\n'
+    with (
+        new_cluster(nodes=1, groups=1, plugins=[game / "plugin"], more=settings) as cluster,
+        closing(Tab(tmp_path / "profile")) as tab,
+    ):
+        cluster.up()
+        address = f"127.0.0.1:{cluster.ports[0]}"
+        with SyncClient(address, user="ann", build=1) as ann:
+            ann.call("ping")
+            cluster.ask("user", "limit", "1")
+            tab.open(f"http://{address}/")
+            tab.sees("You are number 1 in line")
+            cluster.ask("user", "limit", "2")
+            tab.until(IS_PLAYING)
+
+            cluster.ask("user", "limit", "1")
+            tab.run("window.isOld = true")
+            set_live(cluster, closed="Back soon.")
+            tab.sees("Back soon.")
+            set_live(cluster)
+            tab.until(f"!window.isOld && {IS_PLAYING}")
+        assert tab.problems == []
+
+
 @pytest.mark.parametrize(
     ("template", "logins", "button", "is_in_match"),
     [

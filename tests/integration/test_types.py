@@ -81,6 +81,7 @@ const live = new Client<Omit<Game, "states"> & { states: { live: { price: number
 live.gameState("live").on("price", ({ value }) => value!.toFixed());
 live.gameState("life");  // wrong
 new Client("", { onturnedaway: ({ code }) => code.trim() }).gameState("any").shared.thing;
+new Client("", { onwaiting: place => place.toFixed() });
 await match.call("match.steer", { dx: 1, dy: 0 });
 await match.call("match.steer", { dx: "1", dy: 0 });  // wrong
 await match.call("match.ster", { dx: 1, dy: 0 });  // wrong

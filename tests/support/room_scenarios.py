@@ -21,6 +21,7 @@ from websockets.typing import Subprotocol
 from connserver.auth.player_keys import player_of
 from tests.integration.client_drivers import HERE, Driver, Step
 from tests.integration.client_story import check
+from tests.support.line_scenarios import check_line
 
 SCENARIOS = tomllib.loads((HERE / "client_rooms.toml").read_text())["scenario"]
 
@@ -243,6 +244,7 @@ async def all_scenarios(driver: Driver, *more: dict[str, Any]) -> None:
             await tell(played, driver, scenario, address)
     async with playing() as (played, address):
         await come_back(played, driver, address)
+    await check_line(driver)
 
 
 @contextlib.asynccontextmanager

@@ -20,6 +20,7 @@ var focus := Vector3(0, 5, 16)  # the point that the camera circles
 func _ready() -> void:
 	set_process(false)
 	client.ended.connect(func(_error: String, reason: String) -> void: _stop(reason))
+	client.waiting.connect(_show_place)
 	var opened := await client.open(user if user else "hiker-%d" % randi_range(100, 999))
 	if opened.error:
 		return
@@ -59,6 +60,11 @@ func _on_entered(entity: ConnServerEntity) -> void:
 func _on_left(entity: ConnServerEntity) -> void:
 	figures[entity.id].queue_free()
 	figures.erase(entity.id)
+
+
+func _show_place(place: int) -> void:
+	if place:
+		$Status.text = "You are number %d in line." % place
 
 
 func _stop(why: String) -> void:

@@ -18,6 +18,7 @@ var _since_act_s := INF
 func _ready() -> void:
 	set_process(false)
 	client.ended.connect(func(_error: String, reason: String) -> void: _stop(reason))
+	client.waiting.connect(_show_place)
 	var opened := await client.open()
 	if opened.error:
 		return
@@ -104,6 +105,10 @@ func _on_event(event: String, entity_id: String, _position: Vector2, fields: Dic
 		figures[entity_id].show_text(fields.text, Color.WHITE, 6)
 	elif event == "hurt":
 		figures[entity_id].show_text("-%d" % fields.damage, Color.SALMON, 0.6)
+
+
+func _show_place(place: int) -> void:
+	%Status.text = "You are number %d in line." % place if place else "The server is busy …"
 
 
 func _stop(why: String) -> void:

@@ -10,6 +10,7 @@ func _ready() -> void:
 	client.ended.connect(
 		func(_error: String, reason: String) -> void: say("No connection", reason, "Connect")
 	)
+	client.waiting.connect(show_place)
 	enter()
 
 
@@ -18,6 +19,11 @@ func enter() -> void:
 	var opened := await client.open("%s %d" % [ANIMALS.pick_random(), randi_range(100, 999)])
 	if not opened.error:
 		say("Collect the most gems", "Point at the place where you want to go.", "Play")
+
+
+func show_place(place: int) -> void:
+	if place:
+		say("The game is full", "You are number %d in line." % place, "")
 
 
 func play() -> void:

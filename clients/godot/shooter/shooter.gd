@@ -22,6 +22,7 @@ var _since_shot_s := INF
 func _ready() -> void:
 	set_process(false)
 	client.ended.connect(func(_error: String, reason: String) -> void: _stop(reason))
+	client.waiting.connect(_show_place)
 	var opened := await client.open("Godot %d" % randi_range(100, 999))
 	if opened.error:
 		return
@@ -102,6 +103,10 @@ func _status() -> String:
 	if not arena.key in ships:
 		return "Respawning …"
 	return "Score: %d    Round trip: %d ms" % [arena.shared.scores[arena.key], client.rtt * 1000]
+
+
+func _show_place(place: int) -> void:
+	%Status.text = "You are number %d in line." % place if place else "The server is busy …"
 
 
 func _stop(reason: String) -> void:

@@ -2,7 +2,7 @@
 import { Clock } from "./clock.js";
 import { CompactDecoder } from "./compact.js";
 import {
-  CALLS_IN_FLIGHT, CLOSE_KICKED, CLOSE_REPLACED, CONNECTIONS_PER_CALL, FIRST_PAUSE_MS, LIVE_SILENCE_MS,
+  CALLS_IN_FLIGHT, CLOSE_KICKED, CLOSE_REPLACED, CONNECTIONS_PER_CALL, FIRST_PAUSE_MS, LINE_SILENCE_MS, LIVE_SILENCE_MS,
   LIVE_TICK_HZ, LONGEST_PAUSE_MS, MAX_INPUT_BYTES, ROOMS, SAY_OPEN_EVERY_IDS, SILENCE_MS, SLOW_TOKEN_MS, TOKEN_WAIT_MS,
   UNREAD_EVENTS,
 } from "./constants.js";
@@ -84,6 +84,10 @@ export class Client extends Shares {
   #retryAt = 0;  // no connection is made before this time
   #reachable = new Set(); #isPatient;  // see #fetchRefusal
   #parts;  // of a long message
+  #openMs; #openTimer;
+  #isInLine;  // whether the gateway has sent `login.waiting` for the pending login or resume
+  #place;  // the last one that was reported; like the place itself, it outlasts a connection
+  #passesSlots;  // whether this gateway accepts `next` in a logout
   #inputAt = -Infinity; #wakeBytes = 0; #needsPadding = false;
   #link = {
     call: (method, fields, room) => this.#startCall(method, fields, room),
@@ -117,8 +121,7 @@ export class Client extends Shares {
 
   /** Log in. */
   async open(openMs = OPEN_MS * max(2, this.#urls.length)) {
-    const openTimer = setTimeout(() =>
-      this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
+    this.#openMs = openMs;
     this.#connect();
     const { document } = globalThis;
     const onVisibilityChange = () => {
@@ -135,8 +138,12 @@ export class Client extends Shares {
       source?.addEventListener?.(...listener);
       this.#closed.then(() => source?.removeEventListener?.(...listener));
     }
-    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; })
-      .finally(() => clearTimeout(openTimer));
+    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; });
+  }
+
+  #stopOpenTimer() {
+    clearTimeout(this.#openTimer);
+    this.#openTimer = undefined;
   }
 
   /** Calls a method that returns `user`. If that is another player, logs in as them. */
@@ -144,7 +151,7 @@ export class Client extends Shares {
     const result = await this.call(method, fields), { user } = result;
     if (!user || user === this.user) return result;
     if (!this.#isReady) throw new SessionOver("closed");
-    this.#send({ msg: "logout" });
+    this.#send({ msg: "logout", next: this.#passesSlots ? user : undefined });
     for (const room of this.rooms.values()) room.end("left");
     this.#abandonSession(new SessionOver("closed", "the client has signed in as another player"));
     this.rooms.clear();
@@ -319,6 +326,10 @@ export class Client extends Shares {
   }
 
   #connect() {
+    // After a wait in line, the timeout of `open` restarts here, and not when the connection is lost: a hidden tab may
+    // run its timers only once a minute, and would give up in the moment in which it reconnects.
+    if (!this.oid) this.#openTimer ??= setTimeout(() =>
+      this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), this.#openMs);
     this.#setState("connecting");
     this.#lastError = undefined;
     this.#parts = "";
@@ -335,8 +346,9 @@ export class Client extends Shares {
       this.#reachable = new Set();
       this.#scheduleSilenceCheck();
       this.#helloAt = localTime();
-      const { compact, build } = this.#options;
-      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, parts: true, compact: !!compact, build });
+      const { compact, build, onwaiting } = this.#options;
+      const line = onwaiting ? true : undefined;
+      this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, parts: true, compact: !!compact, build, line });
       this.#sendLogin();
     });
     socket.onmessage = ifCurrent(({ data }) => this.#received(data));
@@ -348,6 +360,7 @@ export class Client extends Shares {
   #disconnect() {
     const socket = this.#socket;
     this.#socket = undefined;
+    this.#isInLine = false;
     this.#inputAt = -Infinity;
     socket?.close();
     for (const done of this.#requests.values()) done();
@@ -419,7 +432,8 @@ export class Client extends Shares {
     // On a slow line, each check waits for a round trip, or no ping could be answered in time.
     const slowLineMs = min(3 * Math.round(this.#clock.latestRtt * 1000), SLOW_NETWORK_MS);
     const usualMs = max(live ? LIVE_SILENCE_MS : SILENCE_MS, slowLineMs);
-    const limit = max(silenceMs ?? usualMs, slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
+    const lineMs = this.#isInLine ? LINE_SILENCE_MS : 0;
+    const limit = max(silenceMs ?? usualMs, lineMs, slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
     // an idle client delays the ping by the time it has been idle, up to the keepalive interval
     const time = now();
     const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));
@@ -483,6 +497,7 @@ export class Client extends Shares {
     const error = why instanceof Error ? why : new SessionOver(why, reason);
     const streamError = error.why === "closed" ? undefined : error;
     this.#error = error;
+    this.#stopOpenTimer();
     this.#abandonSession(error, streamError);
     this.#setState("over");
     this.#stream.end(streamError);
@@ -563,7 +578,17 @@ export class Client extends Shares {
     }, min(max(minDelayMs, remainingS * (700 + 100 * Math.random())), 2 ** 31 - 1));
   }
 
+  /** Handles a new place in the waiting line, or a heartbeat, which has none. */
+  #waitInLine(place = this.#place ?? 0) {
+    if (this.state !== "entering") return;
+    this.#isInLine = true;
+    this.#stopOpenTimer();
+    if (place !== this.#place) queueMicrotask(() => this.#options.onwaiting?.(place));
+    this.#place = place;
+  }
+
   #loginReply(reply) {
+    this.#isInLine = false;
     if (reply.status === 0) return this.#sessionReady(reply);
     if (reply.gate) return this.#turnAway(reply);
     const error = errorOf(reply);
@@ -595,6 +620,7 @@ export class Client extends Shares {
   #turnAway(refusal) {
     if (this.state === "leaving") return;
     const { code, reason, retry_after_ms: waitMs } = refusal, retries = !!this.oid && waitMs > 0;
+    this.#place = undefined;
     queueMicrotask(() => this.#options.onturnedaway?.({ code, reason, retries }));
     if (retries) this.#lost(reason, waitMs);
     else this.#end(this.oid ? "kicked" : errorOf(refusal), reason);
@@ -609,6 +635,8 @@ export class Client extends Shares {
       this.kept = !unsaved.has(keep);
     }
     this.#readySince = now();
+    this.#place = undefined;
+    this.#stopOpenTimer();
     this.#renew(reply.login_again_s);
     this.#setState("ready");
     if (again) this.#stream.put({ kind: "LoggedInAgain" });
@@ -820,6 +848,7 @@ export class Client extends Shares {
     Object.assign(this.#hello, reply);
     if (this.#helloAt === undefined) return;  // it answers a later hello, which only lists the open calls
     this.#wakeBytes = reply.wake_bytes ?? 0;
+    this.#passesSlots = reply.line;
     if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime(), reply.unix_offset);
     this.#helloAt = undefined;
   }
@@ -830,6 +859,7 @@ export class Client extends Shares {
     else if (n) this.#stream.number(n, event);
     else if (msg === "session.state") this.gameState(fields.state).change(fields);
     else if (msg === "session.refused") this.#turnAway(fields);
+    else if (msg === "login.waiting") this.#waitInLine(fields.place);
     else this.#stream.put(event);
   }
 }

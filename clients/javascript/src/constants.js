@@ -4,6 +4,7 @@ export const SAY_OPEN_EVERY_IDS = 32;
 export const CONNECTIONS_PER_CALL = 32;
 export const SILENCE_MS = 4500;
 export const LIVE_SILENCE_MS = 3000;
+export const LINE_SILENCE_MS = 30000;
 export const LIVE_TICK_HZ = 1;
 export const FIRST_PAUSE_MS = 50;
 export const LONGEST_PAUSE_MS = 4000;

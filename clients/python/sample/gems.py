@@ -36,6 +36,8 @@ def draw(match: SyncRoom) -> None:
 def status(match: SyncRoom | None) -> str:
     if game.turned_away:
         return game.turned_away.reason
+    if places and places[-1]:
+        return f"You are number {places[-1]} in line."
     if match and match.gone:
         return "The match is over. Click to play again."
     if not match or game.state is not State.READY:
@@ -51,11 +53,14 @@ screen = pygame.display.set_mode((100 * SCALE, 100 * SCALE))
 font, clock = pygame.font.Font(None, 26), pygame.time.Clock()
 pygame.time.set_timer(SEND_INPUT, 50)  # inputs can be lost, so even an unchanged goal is repeated
 goal = pygame.Vector2(50, 50)
+places: list[int] = []  # in the waiting line
 
-with SyncClient(*gateways, user=name, game_loop=True) as game:
+with SyncClient(*gateways, user=name, game_loop=True, on_waiting=places.append) as game:
     joining = game.start_join("match")
     while pygame.QUIT not in (events := {event.type: event for event in pygame.event.get()}):
         game.update()
+        if game.state is State.READY:
+            places.clear()
         match = joining.result() if joining.done else None  # raises if the join has failed
         if pygame.MOUSEMOTION in events:
             goal = pygame.Vector2(events[pygame.MOUSEMOTION].pos) / SCALE

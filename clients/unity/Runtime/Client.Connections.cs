@@ -38,6 +38,8 @@ namespace ConnServer
 
         void Step()
         {
+            if (isInLine)
+                RestartOpenTimeout();
             if (opening != null && now >= openUntil)
             {
                 End(new Unreachable("no session at " + string.Join(", ", gateways) + ": " + failure));
@@ -99,12 +101,16 @@ namespace ConnServer
             session.Over = null;
             session.Events.Last = 0;
             failures = silentGateways = 0;
-            openUntil = now + (OpenS > 0 ? (long)(OpenS * 1000) : OpenMs * Math.Max(2, gateways.Length));
+            reportedPlace = null;
+            RestartOpenTimeout();
             opening = new TaskCompletionSource<bool>();
             var opened = opening.Task;
             Connect();
             return opened;
         }
+
+        void RestartOpenTimeout() =>
+            openUntil = now + (OpenS > 0 ? (long)(OpenS * 1000) : OpenMs * Math.Max(2, gateways.Length));
 
         string Gateway => gateways[address % gateways.Length];
 
@@ -123,12 +129,15 @@ namespace ConnServer
             SetState(ClientState.Entering);
             RecordActivity();
             helloAt = Clock();
-            connection.Send(new Map
+            var hello = new Map
             {
                 ["msg"] = "hello", ["protocol"] = 1.0, ["client"] = Name, ["waiting_ms"] = 1000.0,
                 ["numbers"] = true, ["unread_bytes"] = (double)Connection.UnreadBytes, ["padding"] = true,
                 ["compact"] = Compact, ["build"] = (double)Build
-            });
+            };
+            if (Waiting != null)
+                hello["line"] = true;
+            connection.Send(hello);
             SendLogin();
         }
 
@@ -182,6 +191,8 @@ namespace ConnServer
         /// </summary>
         long CurrentSilenceMs()
         {
+            if (isInLine)
+                return LineSilenceMs;
             if (silentGateways >= gateways.Length)
                 return PatientMs;
             // On a slow line, each check waits for a round trip, or no ping could be answered in time.

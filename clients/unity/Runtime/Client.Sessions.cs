@@ -24,6 +24,12 @@ namespace ConnServer
         /// <summary>When to renew the login, on the clock of <c>ticks</c>.</summary>
         long renewAt = Calls.Never;
         bool hasHadSession;
+        /// <summary>Whether the gateway has sent <c>login.waiting</c> for the pending login or resume.</summary>
+        bool isInLine;
+        /// <summary>Like the place in the waiting line itself, this outlasts a connection.</summary>
+        int? reportedPlace;
+        /// <summary>Whether this gateway accepts <c>next</c> in a logout.</summary>
+        bool passesSlots;
 
         /// <summary>The gateway's limit on the size of a message.</summary>
         internal long MaxBytes { get; private set; } = 65536;
@@ -103,14 +109,29 @@ namespace ConnServer
             if (double.IsNaN(helloAt))  // it answers a later hello, which only lists the open calls
                 return;
             IsDev = reply.GetFlag("dev");
+            passesSlots = reply.GetFlag("line");
             connection.EnablePadding(reply.GetInteger("wake_bytes"));
             if (reply.Get("time_ms") is double timeMs)
                 serverClock.Sample(helloAt, timeMs / 1000, Clock(), reply.GetNumber("unix_offset"));
             helloAt = double.NaN;
         }
 
+        /// <summary>Handles a new place in the waiting line, or a heartbeat, which has none.</summary>
+        void WaitInLine(Map message)
+        {
+            if (State != ClientState.Entering)
+                return;
+            isInLine = true;
+            RestartOpenTimeout();
+            int place = (int)message.GetInteger("place", reportedPlace ?? 0);
+            if (place != reportedPlace)
+                Deferred.Enqueue(() => Waiting?.Invoke(place));
+            reportedPlace = place;
+        }
+
         void LoginReply(Map reply)
         {
+            isInLine = false;
             string error = reply.GetText("error"), reason = reply.GetText("reason");
             if (reply.GetNumber("status", 1) == 0)
             {
@@ -145,6 +166,7 @@ namespace ConnServer
             string reason = refusal.GetText("reason");
             long waitMs = refusal.GetInteger("retry_after_ms");
             var report = new TurnedAway(refusal.GetText("code"), reason, hasHadSession && waitMs > 0);
+            reportedPlace = null;
             Deferred.Enqueue(() => TurnedAway?.Invoke(report));
             if (report.Retries)
                 Lose(reason, 0, waitMs);
@@ -163,6 +185,7 @@ namespace ConnServer
             session.Token = reply.GetText("resume");
             hasHadSession = true;
             readySince = now;
+            reportedPlace = null;
             ScheduleRenewal(reply.GetNumber("login_again_s", -1), 0);
             SetState(ClientState.Ready);
             if (isNew)
@@ -285,6 +308,8 @@ namespace ConnServer
                 GameState(message.GetText("state")).Change(message);
             else if (name == "session.refused")
                 TurnAway(message);
+            else if (name == "login.waiting")
+                WaitInLine(message);
             else
                 session.Events.Add(tell);
         }

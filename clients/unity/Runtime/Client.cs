@@ -43,6 +43,12 @@ namespace ConnServer
         public event Action LoggedInAgain;
         /// <summary>The game's gate has turned the client away, for example during maintenance.</summary>
         public event Action<TurnedAway> TurnedAway;
+        /// <summary>
+        /// The login has a new place in the waiting line, counted from 1, or 0 while it is unknown. The client waits
+        /// for a full game only if you add a handler before opening it. <see cref="OpenS"/> is suspended meanwhile,
+        /// and <see cref="Close"/> leaves the line.
+        /// </summary>
+        public event Action<int> Waiting;
 
         /// <summary>
         /// A <c>PlayerPrefs</c> key under which to store a persistent guest account. The device then logs in as the
@@ -129,8 +135,11 @@ namespace ConnServer
                 return result;
             if (State == ClientState.Closed)
                 throw session.Over;
+            var logout = new Map { ["msg"] = "logout" };
+            if (passesSlots)
+                logout["next"] = player;
             if (State == ClientState.Ready)
-                connection.Send(new Map { ["msg"] = "logout" });
+                connection.Send(logout);
             Disconnect();
             State = ClientState.Closed;  // without events, because the client does not end
             session.End(new SessionOver("closed", "the client has signed in as another player"));
@@ -284,6 +293,7 @@ namespace ConnServer
         void SetState(ClientState to)
         {
             State = to;
+            isInLine = false;
             Deferred.Enqueue(() => StateChanged?.Invoke(to));
         }
 

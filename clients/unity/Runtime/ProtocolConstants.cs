@@ -8,6 +8,7 @@ namespace ConnServer
         public const int ConnectionsPerCall = 32;
         public const int SilenceMs = 4500;
         public const int LiveSilenceMs = 3000;
+        public const int LineSilenceMs = 30000;
         public const int LiveTickHz = 1;
         public const int FirstPauseMs = 50;
         public const int LongestPauseMs = 4000;

@@ -31,6 +31,7 @@ Value answer_of(const Reply& reply, const Value& result) {
               {"mayHaveRun", reply.may_have_run}};
   if (reply.error.compare(0, 8, "session_") == 0)
     error = {{"kind", "SessionOver"}, {"why", reply.error.substr(8)}, {"mayHaveRun", reply.may_have_run}};
+  if (reply.error == "unreachable") error = {{"kind", "SessionOver"}, {"why", reply.error}};
   return {{"error", error}};
 }
 
@@ -50,6 +51,7 @@ struct Player {
   Client client;
   Heard heard;
   std::list<Value> refusals;
+  std::list<int> places;
   std::map<RoomPtr, Heard> rooms;
 
   Heard& listen(const RoomPtr& room) {
@@ -94,6 +96,8 @@ void open(const Value& step, const Answer& answer) {
     heard.events.push_back({{"kind", "DirectEvent"}, {"name", name}, {"number", number}, {"fields", fields}});
   };
   client.build = step["options"]["build"].integer();
+  client.open_s = step["options"]["openMs"].number() / 1000;
+  if (step["options"]["line"].truth()) client.on_waiting = [&made](int place) { made.places.push_back(place); };
   client.on_turned_away = [&made](const std::string& code, const std::string& reason, bool retries) {
     made.refusals.push_back({{"code", code}, {"reason", reason}, {"retries", retries}});
   };
@@ -258,6 +262,13 @@ void carry_out(const Value& step, const Answer& answer) {
       if (player.refusals.empty()) return false;
       answer(ok(player.refusals.front()));
       player.refusals.pop_front();
+      return true;
+    });
+  } else if (what == "waiting") {
+    waits.push_back([&player, answer] {
+      if (player.places.empty()) return false;
+      answer(ok(player.places.front()));
+      player.places.pop_front();
       return true;
     });
   } else if (what == "apart") {

@@ -5,6 +5,7 @@ var _control := WebSocketPeer.new()
 var _clients := {}
 var _heard := {}  # client or room → its events that were not read yet
 var _over := {}  # client → why its session has ended
+var _places := {}  # client → its places in the waiting line that were not read yet
 var _refusals := {}  # client → those that were not read yet
 var _changes := []
 var _real_clock := ConnServerShared.clock
@@ -51,6 +52,7 @@ func _open(step: Dictionary) -> Dictionary:
 	me.gateways = step.gateways
 	me.login_again = options.get("loginAgain", false)
 	me.patience_s = options.get("patienceMs", 0) / 1000.0
+	me.open_s = options.get("openMs", 0) / 1000.0
 	me.build = options.get("build", 0)
 	me.compact = options.get("compact", true)
 	me.keep = "user://" + options.keep.get_file() if "keep" in options else ""
@@ -71,6 +73,9 @@ func _open(step: Dictionary) -> Dictionary:
 		func(first: int, last: int, cause: String) -> void:
 			_heard[me].append({kind = "EventsLost", first = first, last = last, cause = cause})
 	)
+	_places[me] = []
+	if options.get("line"):
+		me.waiting.connect(func(place: int) -> void: _places[me].append(place))
 	_refusals[me] = []
 	me.turned_away.connect(
 		func(code: String, reason: String, retries: bool) -> void:
@@ -152,7 +157,7 @@ func _realm(gateways: Array) -> Dictionary:
 func _told(reply: ConnServerReply, result: Variant) -> Dictionary:
 	if not reply.error:
 		return {ok = result}
-	if reply.error.begins_with("session_"):
+	if reply.error.begins_with("session_") or reply.error == "unreachable":
 		return {
 			error =
 			{
@@ -322,6 +327,10 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 			return await _take(me, room, step.count)
 		"told":
 			return await _take(me, me, step.count)
+		"waiting":
+			while not _places[me]:
+				await get_tree().process_frame
+			return {ok = _places[me].pop_front()}
 		"turned_away":
 			while not _refusals[me]:
 				await get_tree().process_frame

@@ -14,6 +14,7 @@ static class Driver
     /// <summary>Why a client's session or a membership has ended.</summary>
     static readonly Dictionary<Shares, Exception> Over = new Dictionary<Shares, Exception>();
     static readonly Dictionary<Client, Queue<TurnedAway>> Refusals = new Dictionary<Client, Queue<TurnedAway>>();
+    static readonly Dictionary<Client, Queue<int>> Places = new Dictionary<Client, Queue<int>>();
     static List<object> changes = new List<object>();
     static bool isUpdating;
     static NetSocket control;
@@ -59,6 +60,8 @@ static class Driver
 
     static Map Told(Exception error)
     {
+        if (error is Unreachable)
+            return new Map { ["kind"] = "SessionOver", ["why"] = "unreachable" };
         if (error is SessionOver over)
             return new Map { ["kind"] = "SessionOver", ["why"] = over.Why, ["mayHaveRun"] = over.MayHaveRun };
         if (error is CallError call)
@@ -80,7 +83,7 @@ static class Driver
         {
             LoginAgain = options.GetFlag("loginAgain"), PatienceS = options.GetNumber("patienceMs") / 1000,
             Keep = options.Get("keep") as string, Compact = options.Get("compact") as bool? ?? true,
-            Build = options.GetInteger("build")
+            Build = options.GetInteger("build"), OpenS = options.GetNumber("openMs") / 1000
         };
         Clients[step.GetText("as")] = me;
         var heard = Heard[me] = new List<object>();
@@ -93,6 +96,9 @@ static class Driver
         me.LoggedInAgain += () => Add(heard, new Map { ["kind"] = "LoggedInAgain" });
         Refusals[me] = new Queue<TurnedAway>();
         me.TurnedAway += Refusals[me].Enqueue;
+        Places[me] = new Queue<int>();
+        if (options.GetFlag("line"))
+            me.Waiting += Places[me].Enqueue;
         me.Ended += error => Over[me] = error;
         int tokens = 0;
         Func<Task<string>> token = async () =>
@@ -245,6 +251,9 @@ static class Driver
             case "leave": await room.Leave(); return null;
             case "read": return await Take(me, room, count);
             case "told": return await Take(me, me, count);
+            case "waiting":
+                await Frames.Until(() => Places[me].Count > 0);
+                return Places[me].Dequeue();
             case "turned_away":
                 await Frames.Until(() => Refusals[me].Count > 0);
                 var refusal = Refusals[me].Dequeue();

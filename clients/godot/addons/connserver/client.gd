@@ -28,6 +28,10 @@ signal logged_in_again
 ## The game's gate has turned the client away, with a [param code] such as [code]maintenance[/code]
 ## or [code]outdated[/code]. If [param retries], the client tries again by itself; otherwise it ends.
 signal turned_away(code: String, reason: String, retries: bool)
+## The login has a new [param place] in the waiting line, counted from 1, or 0 while it is unknown.
+## The client waits for a full game only if you connect this before [method open].
+## [member open_s] is suspended meanwhile, and [method close] leaves the line.
+signal waiting(place: int)
 ## See [signal ConnServerShared.changed]: what a plugin shares of the user's own object.
 signal changed(field: String, key: Variant, value: Variant, old: Variant)
 
@@ -137,7 +141,7 @@ func sign_in(method: String, fields := {}) -> ConnServerReply:
 		return reply
 	if state != State.READY:
 		return ConnServerReply.failed("session_closed", "the client was closed")
-	_link.abandon()
+	_link.abandon(player)
 	var opened := await open(player)
 	return opened if opened.error else reply
 

@@ -12,6 +12,7 @@ const State := ConnServerClient.State
 const NAME := "connserver-godot/1 any-keys"
 const LOGOUT_MS := 2000
 const LONGEST_FRAME_MS := 250
+const NO_PLACE := -1
 
 var state := State.CLOSED
 var user := ""
@@ -27,6 +28,9 @@ var _connection: Connection
 var _login := Login.new()
 var _opening: Session.Calls.Call
 var _open_until := 0
+var _open_ms := 0
+var _place := NO_PLACE  # the last one reported; like the place itself, it outlasts a connection
+var _passes_slots := false  # whether this gateway accepts `next` in a logout
 var _has_had_session := false
 var _failure := ""
 var _refusal := ""
@@ -55,6 +59,8 @@ func open(login: Login, for_ms: int) -> Session.Calls.Call:
 	silence.gateways = _client.gateways.size()
 	silence.abandoned = 0
 	_open_until = now + for_ms
+	_open_ms = for_ms
+	_place = NO_PLACE
 	_opening = Session.Calls.Call.new({msg = "login"}, 0)
 	_connect()
 	return _opening
@@ -70,8 +76,8 @@ func close() -> void:
 
 
 ## Logs out at once and without [signal ConnServerClient.ended], so that [method open] can follow.
-func abandon() -> void:
-	_connection.send({msg = "logout"})
+func abandon(next_user: String) -> void:
+	_connection.send({msg = "logout", next = next_user} if _passes_slots else {msg = "logout"})
 	_connection.close()
 	state = State.CLOSED
 	_session.disconnected()
@@ -88,6 +94,8 @@ func step() -> void:
 		silence.check_soon(now)
 	if state == State.CLOSED:
 		return
+	if silence.is_in_line:
+		_open_until = now + _open_ms
 	if _opening and now >= _open_until:
 		var reason := _refusal if _refusal else _failure
 		return _end(
@@ -169,6 +177,7 @@ func request(message: Dictionary, answered: Callable) -> void:
 
 func _set_state(to: State) -> void:
 	state = to
+	silence.is_in_line = false
 	if to != State.READY:
 		_session.disconnected()
 	_session.deferred.append(_client.state_changed.emit.bind(to))
@@ -193,6 +202,8 @@ func _enter() -> void:
 	_requests.clear()
 	_hello_at = ConnServerShared.clock.call()
 	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000, build = _client.build}
+	if _client.waiting.has_connections():
+		hello.line = true
 	_connection.begin(hello.merged({numbers = true, padding = true, compact = _client.compact}))
 	_send_login()
 
@@ -297,7 +308,20 @@ func _fetch_token(login: Login) -> void:
 	_connect()
 
 
+## Handles a new place in the waiting line, or a heartbeat, which has none.
+func _wait_in_line(event: Dictionary) -> void:
+	if state != State.ENTERING:
+		return
+	silence.is_in_line = true
+	_open_until = now + _open_ms
+	var place := int(event.get("place", maxi(_place, 0)))
+	if place != _place:
+		_place = place
+		_session.deferred.append(_client.waiting.emit.bind(place))
+
+
 func _login_reply(reply: Dictionary) -> void:
+	silence.is_in_line = false
 	if not reply.status:
 		_session_ready(reply)
 	elif reply.get("gate"):
@@ -327,6 +351,7 @@ func _turn_away(refusal: Dictionary) -> void:
 	var reason: String = refusal.get("reason", "")
 	var wait_ms := int(refusal.get("retry_after_ms", 0))
 	var retries := _has_had_session and wait_ms > 0
+	_place = NO_PLACE
 	_session.deferred.append(_client.turned_away.emit.bind(refusal.get("code", ""), reason, retries))
 	if retries:
 		_lost(reason, 0, wait_ms)
@@ -342,6 +367,7 @@ func _session_ready(reply: Dictionary) -> void:
 	_session.token = reply.resume
 	_has_had_session = true
 	_ready_since = now
+	_place = NO_PLACE
 	_login.accepted(user, reply.get("login_again_s", -1))
 	_set_state(State.READY)
 	if is_new:
@@ -384,6 +410,8 @@ func _received(message: Dictionary) -> void:
 		_client.game_state(message.get("state", ""))._change(message)
 	elif msg == "session.refused" and not "n" in message:
 		_turn_away(message)
+	elif msg == "login.waiting" and not "n" in message:
+		_wait_in_line(message)
 	elif msg.begins_with("room.") and "room" in message:
 		_session.room_event(message)
 	elif msg != "keepalive":
@@ -417,6 +445,7 @@ func _reply(reply: Dictionary) -> void:
 	elif reply.msg == "hello":
 		if not is_nan(_hello_at):
 			is_dev = reply.get("dev", false)
+			_passes_slots = reply.get("line", false)
 			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000, reply)
 			_hello_at = NAN
 		_connection.wake_bytes = int(reply.get("wake_bytes", _connection.wake_bytes))

@@ -12,6 +12,8 @@ var abandoned := 0
 ## When the last message other than a heartbeat arrived.
 var last_traffic_at := 0
 var latest_rtt_ms := 0
+## Whether the gateway has sent `login.waiting` for the pending login or resume.
+var is_in_line := false
 
 var _limit := Constants.SILENCE_MS
 var _check_at := 0
@@ -27,6 +29,8 @@ func heard(now: int, is_live: bool, is_idle: bool) -> void:
 	_limit = clampi(CHECKS * latest_rtt_ms, _limit, PATIENT_MS)
 	if abandoned >= gateways:  # if every gateway timed out, the network may be slow
 		_limit = PATIENT_MS
+	if is_in_line:
+		_limit = Constants.LINE_SILENCE_MS
 	_checks = 0
 	_check_at = now + _limit / CHECKS
 	if is_idle and not is_live:

@@ -31,6 +31,7 @@ public sealed class Gems : MonoBehaviour
         playAt = float.PositiveInfinity;
         client = new Client(gateways);
         client.Ended += error => title = error.Message;
+        client.Waiting += ShowPlace;
         try
         {
             await client.Open("Unity " + Random.Range(100, 1000));
@@ -42,6 +43,12 @@ public sealed class Gems : MonoBehaviour
     }
 
     void OnDisable() => client.Close();
+
+    void ShowPlace(int place)
+    {
+        if (place > 0)
+            title = "You are number " + place + " in line";
+    }
 
     async void Play()
     {
