@@ -159,6 +159,18 @@ class Outbox:
         now = self._objects.turn.world_time
         return not self.is_confirmed(target) and now - self._targets[target].silent_since > STALLED_LOAN_S
 
+    def backlog(self, own_group: int, max_silence_s: float) -> int:
+        """How many messages other groups have yet to confirm; 0 if one of these is unserved or silent."""
+        count = 0
+        for target, group in self._targets.items():
+            if target == own_group or not group.unconfirmed:
+                continue
+            is_silent = self._objects.turn.world_time - group.silent_since > max_silence_s
+            if is_silent or self.unserved_s(target) is not None:
+                return 0
+            count += len(group.unconfirmed)
+        return count
+
     @property
     def all_confirmed(self) -> bool:
         """Whether every target has confirmed all messages."""

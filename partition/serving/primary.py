@@ -46,7 +46,7 @@ from partition.serving.entry_encoding import EntryEncoder, causes_of
 from partition.serving.gateway_outputs import GatewayOutputs
 from partition.serving.inbound_streams import WORK, InboundStream, InboundStreams, source_of
 from partition.serving.intake import Intake
-from partition.serving.pending_split import PendingSplit
+from partition.serving.pending_split import BACKLOG_TIMEOUT_S, PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 from partition.serving.slice_queue import SlicedInput, SliceQueue
 
@@ -169,6 +169,7 @@ class Primary:
         """The group has been split, so nothing more may be executed under this grant."""
         self._is_retired = False
         self._pending_split: PendingSplit | None = None
+        self._split_attempts = 0
         self._archived = 0
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
@@ -572,7 +573,8 @@ class Primary:
         and must end the grant.
         """
         if self.draining or self._drain_requested or self._pending_split is not None:
-            why = f"group {self.group.group} is moving; {TRY_AGAIN}"
+            doing = "waiting for its calls in flight" if self._pending_split else "moving"
+            why = f"group {self.group.group} is {doing}; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
         result = to_document(GroupSplit(group=len(groups) - 1))
@@ -605,8 +607,16 @@ class Primary:
             self._log.reply(AdminReply.failure(number, Retryable(why)))
 
         self._intake.run_inputs()
+        self._split_attempts += 1
         self._pending_split = PendingSplit(
-            self._loop, self._is_quiet, self._ask_for_confirmations, split, give_up
+            self._loop,
+            attempt=self._split_attempts,
+            is_ready=self._is_quiet,
+            is_executing=lambda: bool(self._slices),
+            backlog=partial(self.group.outbox.backlog, self.group.group, BACKLOG_TIMEOUT_S),
+            ask=self._ask_for_confirmations,
+            split=split,
+            give_up=give_up,
         )
 
     def _is_quiet(self) -> bool:

@@ -9,7 +9,7 @@ import pytest
 from connserver.cluster.messages import OpenStream, OutboxBatch, StreamAck, StreamOpened, StreamProbe
 from connserver.errors import Retryable
 from connserver.protocol.ids import Groups, even_groups
-from partition.serving.pending_split import SPLIT_TIMEOUT_S
+from partition.serving.pending_split import BACKLOG_TIMEOUT_S, MAX_WAIT_S, SPLIT_TIMEOUT_S
 from tests.support.primary import GRANT, PrimaryHarness, name_in
 
 HALVES = Groups((0, 32_768))
@@ -65,6 +65,77 @@ def test_the_split_is_abandoned_if_a_gateway_is_silent(primary: PrimaryHarness) 
     primary.call("count.new", id=1)
     primary.commit()
     assert primary.replies()[-1][1] == 0
+
+
+def test_a_later_attempt_waits_longer_for_a_busy_gateway(primary: PrimaryHarness) -> None:
+    for _ in range(2):
+        split(primary)
+        primary.loop.run(1.5 * SPLIT_TIMEOUT_S)
+    primary.ack(10)
+    primary.loop.run(0.01)
+    assert primary.group.splitter.known
+
+
+def test_input_that_was_accepted_earlier_may_take_long(primary: PrimaryHarness) -> None:
+    until = primary.loop.now + 2.0
+
+    def run_slice() -> bool:
+        primary.loop.now += 0.02
+        return primary.loop.now >= until
+
+    primary.ack(10)
+    primary.worker._execute(run_slice)
+    split(primary)
+    primary.loop.run(2.05)
+    primary.commit()
+    primary.loop.run(0.01)
+    assert primary.group.splitter.known
+
+
+class TestCallsToABusyGroup:
+    GROUPS = Groups((0, 32_768, 16_384))
+
+    @pytest.fixture
+    def primary(self, tmp_path: Path) -> PrimaryHarness:
+        """Group 1 has yet to confirm four calls."""
+        pair = PrimaryHarness(tmp_path, groups=2)
+        pair.open()
+        pair.login(name_in(0, 2))
+        for number in range(4):
+            pair.call("count.elsewhere", name=name_in(1, 2), id=number + 1)
+            pair.commit()
+        pair.ack(99)
+        assert len(pair.group.outbox.pending(1)) == 4
+        return pair
+
+    def wait(self, primary: PrimaryHarness, seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            primary.ack(99)
+            primary.loop.run(0.1)
+            primary.commit()
+
+    @pytest.mark.parametrize(("gap_s", "is_split"), [(3.0, True), (MAX_WAIT_S / 3, False)])
+    def test_the_split_waits_while_they_are_confirmed(
+        self, primary: PrimaryHarness, gap_s: float, is_split: bool
+    ) -> None:
+        split(primary, self.GROUPS)
+        for number in primary.group.outbox.pending(1):
+            self.wait(primary, gap_s)
+            primary.worker.outbox_acked(1, number)
+        self.wait(primary, 0.3)
+        assert bool(primary.group.splitter.known) == is_split
+
+    @pytest.mark.parametrize("is_served", [True, False])
+    def test_players_do_not_wait_for_a_group_that_is_down(
+        self, primary: PrimaryHarness, is_served: bool
+    ) -> None:
+        if is_served:
+            self.wait(primary, BACKLOG_TIMEOUT_S + 1)
+        else:
+            primary.group.outbox.unserved_s = lambda group: 0.0
+        split(primary, self.GROUPS)
+        self.wait(primary, SPLIT_TIMEOUT_S + 0.1)
+        assert "another group did not acknowledge" in primary.log.replies[0].error
 
 
 def test_other_groups_must_know_it_before_they_send_something(tmp_path: Path) -> None:
