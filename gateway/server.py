@@ -36,6 +36,8 @@ from connserver.runtime.joining import update_files, with_file_settings
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.runtime.timers import ROUNDING_S
+from connserver.runtime.utilization import Utilization
+from connserver.system.event_loop import busy_clock
 from connserver.transport import driver
 from gateway.admission import ConnectionCounts
 from gateway.authentication import authenticator
@@ -145,6 +147,7 @@ class Gateway:
         self._options = options
         self._service = Service(len(config.nodes) > 1, loop.time())
         self._reported_requests, self._reported_at = 0, loop.time()
+        self._utilization = Utilization(busy_clock(loop), loop.time())
         self.is_idle = False
         """Whether there was nothing new in the last report, and no problem."""
         self._last_number = 0
@@ -345,6 +348,7 @@ class Gateway:
         rate = round(requests / max(MIN_RATE_INTERVAL_S, now - self._reported_at), 1)
         self._reported_requests, self._reported_at = total, now
         self.is_idle = self._service.is_settled and not (requests or self._options.joined)
+        self._utilization.sample(now)
         return GatewayReport(
             name=self._options.name,
             pid=os.getpid(),
@@ -356,6 +360,8 @@ class Gateway:
             advice=self._advice(now),
             release=release(),
             level=KNOWN,
+            busy_percent=self._utilization.percent,
+            is_busy=self._utilization.is_busy,
         )
 
     def _advice(self, now: float) -> list[str]:
@@ -417,6 +423,7 @@ class Gateway:
         counts = self.counts
         unanswered = sum(link.unanswered_bytes for link in self._links)
         return [
+            ("connserver_gateway_busy_ratio", (), self._utilization.share),
             ("connserver_gateway_connections", (), len(self.clients) - len(self.http.connections)),
             ("connserver_gateway_requests_total", (), counts.requests),
             ("connserver_gateway_inputs_total", (), self.inputs.forwarded),

@@ -34,7 +34,7 @@ from connserver.storage.embedded import embedded_dsn, socket_folder
 from connserver.storage.network import end_redirect
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.replacement import store_replacement, stored_replacement
-from connserver.system import cpu_wait, idle_cpu_s
+from connserver.system import cpu_wait, idle_cpu_s, usable_cores
 from connserver.transport import sockets
 from connserver.transport.driver import Port, create_process_loop, open_context
 from connserver.transport.pipes import PipeServer
@@ -185,7 +185,7 @@ class Daemon:
             self._logs,
             self._eras,
             loop.time(),
-            Probes(PortProbe().problem, cpu_wait, idle_cpu_s),
+            Probes(PortProbe().problem, cpu_wait, idle_cpu_s, usable_cores()),
             incidents.read,
         )
         self._node.disk_problems = self._logs.problems

@@ -65,6 +65,7 @@ from gossip.effects import (
 )
 from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.clocks import Clocks
+from gossip.membership.machine import Machine
 from gossip.membership.membership import (
     Membership,
     NodeChanged,
@@ -80,6 +81,7 @@ from gossip.operations.step import Observation
 from gossip.peers.admission import Peering
 from gossip.publisher import Publisher
 from gossip.routing.checks import NO_PROBES, Checks, Probes
+from gossip.routing.cold_start import ColdStart
 from gossip.routing.partial_outages import Impairments
 from gossip.routing.table import READY
 from gossip.settings.change import SettingsChange
@@ -151,6 +153,8 @@ class GossipNode:
             self._observe, logs, self.local_processes.submit, probes.port
         )
         self._impairments = Impairments(Checks(archive.state, probes))
+        self._cold_start = ColdStart(self.node_placement.placement, now)
+        self._machine = Machine(probes.cores, probes.idle_cpu_s, now)
         self._logs = logs
         self._archive = ArchiveChoice(startup.archive, startup.wall_ms)
         self._stored_archive = StoreArchive(startup.archive.current, startup.archive.proposal)
@@ -181,6 +185,8 @@ class GossipNode:
         self._update_settings(now)
         self._archive.update(self.admin_answers.cluster, self.admin_answers.routes.entries, now)
         self._store_archive()
+        if self._machine.update(self.admin_answers.cluster, self.local_processes.reports.host_node, now):
+            self._updates.changed(Urgency.STATE)
         if self._operations.tick(now):
             self._updates.changed(Urgency.NUMBERS)
         self._update_derived_state(now)
@@ -507,6 +513,7 @@ class GossipNode:
         if is_changed or self.membership.receives_from(now) != self.records.own.record.receives_from:
             self._updates.changed(Urgency.AT_ONCE)
         moves = self._view.links.moves(cluster, routes, now) | self._impairments.moves(cluster, routes, now)
+        moves = moves or self._cold_start.moves(cluster, routes, now)
         if self._impairments.checks.results != self.records.own.record.checks:
             self._updates.changed(Urgency.NUMBERS)
         for group, target in moves.items():
@@ -632,6 +639,7 @@ class GossipNode:
             archive_proposal=self._archive.proposal if self._archive.proposal.generation else None,
             notifier=reports.notifier,
             checks=self._impairments.checks.results,
+            machine=self._machine.record,
         )
 
     def _send_heartbeat(self, now: float) -> None:

@@ -51,6 +51,7 @@ from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.storage.ownership import ArchiveAccess
 from connserver.system import IMPORT_TIME_FACTOR
+from connserver.system.event_loop import busy_clock
 from connserver.transport.driver import create_process_loop, open_context
 from partition.features.dispatcher import Dispatcher
 from partition.kernel.handlers.deadline import Watchdog
@@ -275,6 +276,7 @@ class Worker:
             clock=self._clock,
             on_dispatcher=self._on_dispatcher,
             set_reading=self._listener.set_reading,
+            busy_clock=busy_clock(self._loop),
             heartbeat=self._heartbeat,
             memory=self._memory,
             archive=self._access,
@@ -629,6 +631,8 @@ class Worker:
             self._process_memory.update_limit()
             if self._active is None:
                 self._process_memory.free_former_primary(after_s=FREE_DELAY_S)
+        if self._active is not None:
+            self._active.workload.sample()
         plugins = self._plugins.describe_plugins()
         current = report(self._group, plugins, self._state, self._active, self._memory)
         return replace(current, is_loading=True) if self._globals.is_pending else current

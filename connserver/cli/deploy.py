@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from connserver.cli.confirmation import confirm
+from connserver.cli.confirmation import at_terminal, confirm
 from connserver.cli.host.moments import moment_options, refuse_empty
 from connserver.cli.output import TerminalProgress, echo
 from connserver.cli.vocabulary import dry_run_option, yes_option
@@ -38,6 +38,11 @@ from connserver.cli.vocabulary import dry_run_option, yes_option
     help="Accept settings and plugins that delete game data; --yes does not.",
 )
 @click.option("--allow-harm", is_flag=True, help="Accept plugins that harm live data; --yes does not.")
+@click.option(
+    "--grow",
+    is_flag=True,
+    help="Afterwards, split the partition groups to use the servers' CPU cores; --yes does not.",
+)
 @yes_option
 @dry_run_option("Print the plan without carrying it out.", formerly="--print")
 @click.pass_context
@@ -52,6 +57,7 @@ def deploy_command(
     force: bool,
     allow_deletion: bool,
     allow_harm: bool,
+    grow: bool,
     yes: bool,
     dry_run: bool,
 ) -> int:
@@ -76,6 +82,7 @@ def deploy_command(
       cs-cluster deploy admin@203.0.113.7 -- -i server.pem -p 2222
       cs-cluster deploy root@play.example.com --from offsite:my-bucket/game
     """
+    from connserver.admin.deploy import growth
     from connserver.admin.deploy.backup_source import backup_source
     from connserver.admin.deploy.execution import Execution
     from connserver.admin.deploy.machines import describe_deployment, plan_machines
@@ -105,7 +112,7 @@ def deploy_command(
             deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
         systems = ", ".join(sorted({plan.server.system for plan in deployment.plans.values()}))
         echo(f"To deploy {config.cluster.name} to {listed([*deployment.plans])} ({systems}):")
-        for step in describe_deployment(deployment):
+        for step in describe_deployment(deployment, grows=grow):
             echo(f"  - {step}")
         if dry_run:
             return 0
@@ -117,4 +124,21 @@ def deploy_command(
             allow_deletion=allow_deletion,
             allow_harm=allow_harm,
         )
-        return 0 if execution.run() else 1
+        if not execution.run():
+            return 1
+        if deployment.offers_growth and not (grow or yes):
+            grow = _wants_growth(deployment.suggested_groups)
+        if grow:
+            growth.grow(deployment, progress.say)
+        return 0
+
+
+def _wants_growth(groups: int) -> bool:
+    question = (
+        f"The game is deployed. Split it into {groups} partition groups, to use more CPU cores? That cannot "
+        "be undone, and `deploy --grow` can do it later."
+    )
+    try:
+        return at_terminal() and click.confirm(question, default=False, err=True)
+    except click.Abort:  # the deployment has succeeded anyway
+        return False

@@ -45,11 +45,11 @@ def _print_handoff(handoff: Handoff, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def balance_command(context: click.Context, as_json: bool) -> None:
-    """Spread the groups evenly across the nodes, and move each group's primary to its preferred (first) node.
+    """Spread the groups and their primaries evenly across the nodes.
 
-    When a node fails, other nodes take over its groups and keep them after it returns. This command moves
-    them back one at a time, each with the short pause of a `failover`. During an unfinished upgrade, replicas
-    stay where they are and only primaries move.
+    When a node fails, other nodes take over its groups and keep them after it returns, and `group split`
+    leaves both halves on one node. This command moves them one at a time, each with the short pause of a
+    `failover`. During an unfinished upgrade, replicas stay where they are and only primaries move.
 
     \b
     Example:

@@ -1,16 +1,23 @@
-"""`cs-cluster group split`: splits a partition group in two while the cluster keeps serving."""
+"""`cs-cluster group grow` and `group split`: add partition groups while the cluster keeps serving."""
 
 from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
 
 import click
 
 from connserver.admin.nodes.group_ports import describe_ports
 from connserver.admin.nodes.groups import SplitPlan, split_group
+from connserver.admin.nodes.growth import GrowthPlan, grow_groups, plan_growth
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.cli.status import list_groups_command
-from connserver.cli.vocabulary import yes_option
+from connserver.cli.vocabulary import dry_run_option, yes_option
+from connserver.protocol.ids import MAX_GROUPS
+from connserver.runtime.memory_needs import mebibytes
+from connserver.util.quantities import counted
 
 
 @click.group("group", commands=[list_groups_command])
@@ -20,8 +27,77 @@ def group_command() -> None:
     \b
     Examples:
       cs-cluster group list
+      cs-cluster group grow
       cs-cluster group split 0
     """
+
+
+@group_command.command("grow")
+@click.argument("count", type=click.IntRange(1, MAX_GROUPS), required=False)
+@yes_option
+@dry_run_option("Check and print the plan without carrying it out.")
+@json_option
+@click.pass_context
+def grow_command(context: click.Context, count: int | None, yes: bool, dry_run: bool, as_json: bool) -> None:
+    """Split the largest groups until there are COUNT, and spread their primaries across the nodes.
+
+    By default, the groups are doubled for as long as the machines have two CPU cores for each. Memory and
+    ports are checked first. The cluster stays online, also under overload; players see a pause with each
+    split. Splits cannot be undone. The command can be interrupted and repeated.
+
+    \b
+    Examples:
+      cs-cluster group grow
+      cs-cluster group grow 8 --dry-run
+    """
+
+    def approve(plan: GrowthPlan) -> None:
+        if not as_json:
+            _print_growth_plan(plan, progress.say)
+        if plan.sources:
+            confirm(f"Grow to {plan.after} groups now? This cannot be undone.", yes=yes)
+
+    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+        if dry_run:
+            plan = plan_growth(cluster, count, progress)
+            if as_json:
+                print_json(plan)
+            else:
+                _print_growth_plan(plan, progress.say)
+            return
+        growth = grow_groups(cluster, count, approve=approve, progress=progress)
+    if as_json:
+        print_json(growth)
+        return
+    leads = ", ".join(f"{node} leads {number}" for node, number in sorted(Counter(growth.primaries).items()))
+    echo(f"The cluster has {counted(len(growth.primaries), 'group')}: {leads}.")
+    _print_limit_advice(growth.plan, echo)
+
+
+def _print_growth_plan(plan: GrowthPlan, say: Callable[[str], None]) -> None:
+    from connserver.config import ranges
+
+    suited = f"; the machines' CPU cores suit {plan.suggested}" if plan.suggested else ""
+    if not plan.sources:
+        say(f"Nothing to split: the cluster already has {counted(plan.before, 'group')}{suited}.")
+        return
+    say(f"From {plan.before} to {plan.after} groups, in {counted(len(plan.sources), 'split')}{suited}.")
+    for machine in plan.machines:
+        say(
+            f"The machine of {machine.node} gets {counted(machine.new_workers, 'more worker')}: about "
+            f"{mebibytes(machine.needed_bytes)} of its {mebibytes(machine.free_bytes)} of free memory."
+        )
+    for node, ports in plan.ports.items():
+        say(f"The other nodes must reach {node} at TCP port {ranges(ports)}.")
+    _print_limit_advice(plan, say)
+
+
+def _print_limit_advice(plan: GrowthPlan, say: Callable[[str], None]) -> None:
+    if limits := [machine.worker_memory_mb for machine in plan.machines if machine.worker_memory_mb]:
+        say(
+            f"Warning: the memory limit is per worker, and too high for {plan.after} groups. Afterwards, "
+            f"set `worker_memory_mb = {min(limits)}` in `[limits]`, and deploy or run `cs-cluster apply`."
+        )
 
 
 @group_command.command("split")

@@ -67,7 +67,8 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     Long operations, such as a split or an upgrade, are listed with their progress while they run.
 
     Each replica of a group has one line, with its role, replication lag and any problem. Figures from
-    different nodes can be up to a second old.
+    different nodes can be up to a second old. "busy" is the part of the last seconds in which a gateway or a
+    group's primary was not idle; at 100%, players wait.
 
     With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts,
     operations, last_backup, disks, database and backups. Adding --watch prints one JSON document per line.
@@ -273,8 +274,13 @@ def _gateway_table(gateways: Sequence[GatewayStatus]) -> RenderableType:
         ("node", lambda gateway: gateway.node),
         ("clients", lambda gateway: gateway.clients),
         ("messages/s", lambda gateway: f"{gateway.messages_per_s:.0f}"),
+        ("busy", _busy),
     ]
     return record_table(columns, gateways)
+
+
+def _busy(row: GroupStatus | GatewayStatus) -> str:
+    return "" if row.busy_percent is None else f"{row.busy_percent}%"
 
 
 def _group_table(groups: Sequence[GroupStatus]) -> RenderableType:
@@ -283,6 +289,7 @@ def _group_table(groups: Sequence[GroupStatus]) -> RenderableType:
         ("group", lambda group: group.id),
         ("partitions", _partitions),
         ("state", lambda group: group.state),
+        ("busy", _busy),
         ("view", lambda group: format_view(group.view)),
     ]
     rows = []

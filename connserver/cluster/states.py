@@ -123,6 +123,8 @@ WarningAlertName = Literal[
     "timers-overdue",
     "transactions-stalled",
     "transactions-postponed",
+    "group-busy",
+    "gateway-busy",
     "ticks-late",
     "calls-rejected",
     "jobs-late",

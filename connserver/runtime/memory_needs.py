@@ -68,6 +68,11 @@ def overdraft(limit: int) -> int:
     return max(limit // 8, MIN_OVERDRAFT_BYTES)
 
 
+def is_protective(limit: int, total: int, workers: int) -> bool:
+    """Whether this many workers reach their `limit`, in bytes, before they have used `total` bytes."""
+    return 0 < workers * (limit - EMPTY_WORKER_BYTES + EMPTY_WORKER_RESIDENT_BYTES) <= total
+
+
 def suitable_limit(total: int, workers: int) -> int:
     """The highest `worker_memory_mb` at which this many full workers fit into `total` bytes."""
     share = int(total * MACHINE_SHARE - OTHER_PROCESSES_BYTES) // workers

@@ -38,6 +38,9 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_log_lines_suppressed_total": Metric("counter", "Log lines dropped by rate limits."),
     "connserver_log_lines_lost_total": Metric("counter", "Log lines that could not be written."),
     # gateways
+    "connserver_gateway_busy_ratio": Metric(
+        "gauge", "The part of the last seconds in which the gateway was not idle."
+    ),
     "connserver_gateway_connections": Metric("gauge", "Client connections."),
     "connserver_gateway_requests_total": Metric("counter", "Client requests forwarded to workers."),
     "connserver_gateway_inputs_total": Metric("counter", "Player inputs forwarded to workers."),
@@ -56,6 +59,9 @@ METRICS: Final[dict[str, Metric]] = {
         "counter", "Connections closed because of an error in the gateway."
     ),
     # the primary worker of a group
+    "connserver_group_busy_ratio": Metric(
+        "gauge", "The part of the last seconds in which the primary was not idle.", ("group",)
+    ),
     "connserver_callback_seconds": Metric(
         "histogram", "Execution time of plugin callbacks.", ("group", "method"), CALLBACK_BUCKETS_S
     ),

@@ -89,6 +89,7 @@ def status(
         answered_by=cluster.node,
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,
+        suggested_groups=cluster.suggested_groups,
     )
 
 
@@ -176,6 +177,7 @@ def timestamp(unix_ms: int) -> str:
 def _node(cluster: ClusterState, name: str) -> NodeStatus:
     current, last_known = cluster.current(name), cluster.records.get(name)
     own_settings, settings = cluster.settings_of(cluster.node), cluster.settings_of(name)
+    machine = cluster.machine(name)
     return NodeStatus(
         name=name,
         state=cluster.states[name],
@@ -188,6 +190,7 @@ def _node(cluster: ClusterState, name: str) -> NodeStatus:
         waits=settings.waits if settings else "",
         version=last_known.release if last_known else "",
         level=last_known.level if last_known else 0,
+        machine=machine.name if machine else "",
     )
 
 
@@ -211,6 +214,7 @@ def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
         node=node,
         endpoint=gateway.endpoint,
         clients=gateway.clients,
+        busy_percent=gateway.busy_percent,
         name=gateway.name,
         pid=gateway.pid,
         messages_per_s=gateway.messages_per_s,
@@ -237,6 +241,7 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         archived=worker.archived if worker else 0,
         moving_to=entry.moving_to,
         waits=convert(waits, list[WaitStatus], from_attributes=True),
+        busy_percent=worker.busy_percent if worker and entry.state == "ready" else None,
         era=entry.era,
         grant=entry.grant,
         endpoint=entry.endpoint,

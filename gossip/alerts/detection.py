@@ -17,6 +17,7 @@ from connserver.cluster.states import (
     LogLimitName,
 )
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from gossip.alerts.capacity import capacity_alerts
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import ClusterState
@@ -49,6 +50,7 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
         *_damaged_objects(cluster),
         *_unreadable_objects(cluster),
         *_behind(cluster),
+        *capacity_alerts(cluster, routes),
     ]
     if cluster.is_isolated:
         return [_isolation(cluster), *alerts]
@@ -317,15 +319,6 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
             "`cs-cluster plugin rollback`."
         )
         yield Alert("calls-rejected", f"group:{row.group}", text)
-    if row.slow:
-        names = ", ".join(sorted(str(item.get("method", "?")) for item in row.slow))
-        text = (
-            f"The worker of group {row.group} needs more than one CPU core. It cannot keep up with {names}. "
-            "Do less work per tick and input, lower the tick rate, or split the group with "
-            f"`cs-cluster group split {row.group}`. A single zone or room cannot be split; "
-            "`cs-cluster zones` and `cs-cluster profile` show where the time goes."
-        )
-        yield Alert("ticks-late", f"group:{row.group}", text)
     if row.parked_calls:
         text = (
             f"Calls are parked in group {row.group} because a timer, call, hook or job failed. See "

@@ -10,10 +10,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final
 
+from connserver.cluster.capacity import suggested_groups
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     ArchiveReplacement,
     CheckResults,
+    MachineRecord,
     NodeRecord,
     NotifierReport,
     ProcessRecord,
@@ -23,7 +25,7 @@ from connserver.cluster.messages import (
 from connserver.cluster.states import LIVING, STORAGE, NodeStateName
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
-from gossip.placement.moves import Move, next_move
+from gossip.placement.moves import REPLICAS, Move, next_move
 from gossip.placement.placement import Placement
 
 UNREACHABLE: Final = "unreachable"
@@ -132,6 +134,26 @@ class ClusterState:
     def has_starved_worker(self) -> bool:
         """Whether any node reports a worker that is starved of CPU."""
         return any(each.cpu == "starved" for each in self.checks.values())
+
+    def machine(self, node: str) -> MachineRecord | None:
+        """What a node has last reported about its machine."""
+        record = self.records.get(node)
+        return record.machine if record else None
+
+    @cached_property
+    def suggested_groups(self) -> int:
+        """The number of groups that suits the machines that can lead them; 0 if one of them is unknown."""
+        if self.placement is None:
+            return 0
+        holders = [name for name in self.states if name not in self.leaving]
+        if len(holders) < REPLICAS:
+            holders = self.voters
+        cores = {}
+        for machine in map(self.machine, holders):
+            if machine is None:
+                return 0
+            cores[machine.name] = machine.cores
+        return suggested_groups(len(self.placement.groups) - self.placement.divided, [*cores.values()])
 
     def can_lead(self, node: str, group: int) -> bool:
         """Whether a node's replica and worker of a group could take over now."""

@@ -139,4 +139,4 @@ class LocalReports(Struct):
 
 
 def _state(row: GatewayReport) -> tuple[object, ...]:
-    return row.pid, row.endpoint, row.problem, row.advice
+    return row.pid, row.endpoint, row.problem, row.advice, row.is_busy

@@ -87,6 +87,7 @@ def _state(record: NodeRecord) -> object:
         record.planned,
         record.archive,
         record.notifier,
+        record.machine,
         record.task and (record.task.kind, record.task.step),
     )
 

@@ -38,6 +38,8 @@ class Probes(Struct, frozen=True):
     port: Callable[[str], str | None] = lambda endpoint: ""
     cpu_wait: Callable[[int], tuple[float, bool]] = lambda pid: (0.0, False)
     idle_cpu_s: Callable[[], float] = lambda: 0.0
+    cores: int = 0
+    """The CPU cores that this node may use; 0 if unknown."""
 
 
 NO_PROBES = Probes()

@@ -225,5 +225,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
-        record.rejected, record.is_refilling, record.has_checkpoint,
+        record.rejected, record.is_refilling, record.has_checkpoint, record.is_busy, record.hot_spot,
     )  # fmt: skip

@@ -13,6 +13,7 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
     executed, queue = primary.group, primary.queue
     loans, memory = executed.loans, executed.dispatcher.memory
     return [
+        ("connserver_group_busy_ratio", label, active.workload.utilization.share),
         ("connserver_objects", label, len(executed.store)),
         ("connserver_sessions", label, len(executed.sessions)),
         ("connserver_rooms", label, len(executed.rooms)),

@@ -55,6 +55,7 @@ from partition.objects.groups import known_groups
 from partition.objects.memory import MemoryLimit
 from partition.objects.tracking.tracking_times import costliest_field
 from partition.process.incident_file import IncidentFile
+from partition.process.workload import Workload
 from partition.serving.backup import Backup
 from partition.serving.inbound_streams import InboundStreams, Send
 from partition.serving.intake import Intake
@@ -91,6 +92,7 @@ class WorkerServices(Struct, frozen=True):
     """Stops (False) and resumes reading messages of gateways and other workers."""
     heartbeat: Callable[[], None]
     """Called while long callbacks or queues are executed within their time limits."""
+    busy_clock: Callable[[], float]
     memory: MemoryLimit | None = None
     archive: ArchiveAccess | None = None
 
@@ -107,6 +109,7 @@ class ActivePrimary(Struct, frozen=True):
     deadline: Deadline
     quarantine: Quarantine
     purger: Purger | None
+    workload: Workload
 
     def use(self, new: LoadedPlugins) -> None:
         """Use these plugins from the next call on; PluginLoadError if they cannot read a stored object."""
@@ -222,6 +225,7 @@ def promote(
         deadline=deadline,
         quarantine=quarantine,
         purger=purger,
+        workload=Workload(group, services.busy_clock),
     )
 
 

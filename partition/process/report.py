@@ -48,7 +48,7 @@ def report(
         storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
     applied = backup.applied if backup else 0
     failing = primary.group.dispatcher.failing() if primary else []
-    slow = primary.group.scheduler.slow() if primary else []
+    slow = active.workload.slow() if active else []
     held_timers = primary.group.timer_runs.held if primary else 0  # they have an alert of their own
     limit_mb = memory.limit >> 20 if memory else 0
     full_mb = limit_mb if memory and memory.is_full(backup.store.size if backup else 0) else 0
@@ -80,6 +80,9 @@ def report(
         groups=state.known_groups if backup else [],
         reserved=reserved_groups(backup.store) if backup else [],
         operations=_operations(primary.group) if primary else [],
+        busy_percent=active.workload.utilization.percent if active else None,
+        is_busy=active is not None and active.workload.utilization.is_busy,
+        hot_spot=active.workload.hot_spot if active else "",
     )
 
 

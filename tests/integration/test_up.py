@@ -21,7 +21,7 @@ pytestmark = pytest.mark.integration
 STATUS_KEYS = {
     "nodes": {"name", "state", "incarnation"},
     "processes": {"node", "role", "name", "pid", "state", "restarts", "endpoint"},
-    "gateways": {"node", "endpoint", "clients"},
+    "gateways": {"node", "endpoint", "clients", "busy_percent"},
     "groups": {
         "id",
         "first_partition",
@@ -33,6 +33,7 @@ STATUS_KEYS = {
         "archived",
         "members",
         "moving_to",
+        "busy_percent",
         "waits",
     },
 }

@@ -86,5 +86,6 @@ class Promoted:
             nothing,
             self.reading.append,
             nothing,
+            float,
         )
         return WorkerServices(*services, *more)

@@ -32,6 +32,7 @@ from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
+from connserver.cluster.capacity import primaries_in_turn
 from connserver.cluster.messages import Image, OperationRecord
 from connserver.errors import ClusterError
 from connserver.protocol.ids import split_base_op
@@ -196,7 +197,7 @@ def load_new_world(
     if groups == backup.groups < stored_groups:
         warn(
             f"Note: the game had been split into {stored_groups} groups, and continues with {groups}; "
-            "`cs-cluster group split` adds more."
+            "`cs-cluster group grow` adds more."
         )
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
     for node in config.host_nodes:
@@ -292,13 +293,15 @@ def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:
             nodes = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S).nodes
             alive = {node.name for node in nodes if node.state == "alive"}
             routes = admin.call(ListRoutes(), timeout_s=REPLY_TIMEOUT_S).routes
-            started = [_try_start_group(admin, route, alive) for route in routes]
+            # Hosts must choose the same node, even if one does not know of the last groups yet.
+            primaries = primaries_in_turn([route.replicas for route in routes])
+            started = [_try_start_group(admin, route, primaries[route.group], alive) for route in routes]
             return all(started)
     except ClusterError:
         return False  # the nodes are starting or stopping
 
 
-def _try_start_group(admin: Admin, route: Route, alive: set[str]) -> bool:
+def _try_start_group(admin: Admin, route: Route, primary: str, alive: set[str]) -> bool:
     """Start one group unless it has a log already. Return whether it has started."""
     nodes = [node for node in route.replicas if node in alive]
     # A majority must answer. If the group has started, one of them has its log, so it is not started twice.
@@ -309,5 +312,6 @@ def _try_start_group(admin: Admin, route: Route, alive: set[str]) -> bool:
     # A group that a split has created may already have begun an empty log by itself, below the archive's op.
     restored = [log for log in logs if log.base not in (0, split_base_op(route.group))]
     if not restored:
-        admin.call(BeginEra(group=route.group, node=nodes[0], archive=True), timeout_s=REPLY_TIMEOUT_S)
+        node = primary if primary in nodes else nodes[0]
+        admin.call(BeginEra(group=route.group, node=node, archive=True), timeout_s=REPLY_TIMEOUT_S)
     return any(log.status == "normal" for log in restored)

@@ -14,7 +14,7 @@ from connserver.admin.deploy.plan import Plan, Release, describe_plan, plan_mach
 from connserver.admin.deploy.roles import Roles, assign_roles, describe_nodes
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import Survey, survey
-from connserver.admin.host.checks.production_settings import cores_advice
+from connserver.admin.host.checks.production_settings import cores_advice, useful_groups
 from connserver.config import ClusterConfig, NodeConfig, node_ports, ranges
 from connserver.config.differences import listed
 from connserver.config.schema import StorageConfig
@@ -34,6 +34,31 @@ class Deployment:
     roles: Roles
     network: Network
     domain: Domain | None
+
+    @property
+    def cores(self) -> int:
+        """The CPU cores of the smallest machine."""
+        return min(plan.server.cores for plan in self.plans.values())
+
+    @property
+    def groups(self) -> int:
+        """The number of partition groups that the game has."""
+        return self._first.groups
+
+    @property
+    def suggested_groups(self) -> int:
+        """The number of partition groups that suits the machines."""
+        return useful_groups(self._first.initial_groups, self.cores, self.roles.size)
+
+    @property
+    def offers_growth(self) -> bool:
+        """Whether new machines bring cores that the game cannot use. Later, `check --production` says so."""
+        has_new_machines = bool(self.roles.newcomers) or not self._first.server.command
+        return has_new_machines and self.groups < self.suggested_groups
+
+    @property
+    def _first(self) -> Plan:
+        return self.plans[self.roles.members[0]]
 
 
 def plan_machines(
@@ -134,7 +159,7 @@ def _needed_ports(first: Plan) -> set[int]:
     return {inviter.gossip_port - 1, *node_ports(grown, inviter.name), *node_ports(grown, new.name)}
 
 
-def describe_deployment(deployment: Deployment) -> Iterator[str]:
+def describe_deployment(deployment: Deployment, *, grows: bool = False) -> Iterator[str]:
     """Yield the steps and warnings of a deployment as sentences."""
     roles = deployment.roles
     places = defaultdict[str, list[str]](list)
@@ -144,11 +169,18 @@ def describe_deployment(deployment: Deployment) -> Iterator[str]:
     for step, names in places.items():
         yield step if len(names) == len(roles.members) else f"{listed(names)}: {step}"
     yield from _describe_membership(deployment)
-    first = deployment.plans[roles.members[0]]
-    # Later deployments show this advice with the output of `check --production`.
-    if not first.server.command and (advice := cores_advice(first.groups, first.server.cores, roles.size)):
-        yield f"Note: {advice}."
+    if grows:
+        yield _describe_growth(deployment)
+    elif deployment.offers_growth:
+        cores = deployment.cores * roles.size
+        yield f"Note: {cores_advice(deployment.groups, deployment.suggested_groups, cores, 'deploy --grow')}."
     yield from (f"Warning: {warning}" for warning in _warnings(deployment))
+
+
+def _describe_growth(deployment: Deployment) -> str:
+    if deployment.groups >= deployment.suggested_groups:
+        return "Spread the primaries. The game already has enough partition groups for these CPU cores."
+    return f"SPLIT the game into {deployment.suggested_groups} partition groups. That cannot be undone."
 
 
 def _describe_membership(deployment: Deployment) -> Iterator[str]:

@@ -52,7 +52,7 @@ class Plan:
     * `environment`: names the Python environment with this ConnServer and the game's libraries.
     * `connserver`: the files of ConnServer if that environment must be built, else empty.
     * `backup`: what to restore.
-    * `groups`: the number of partition groups.
+    * `groups`, `initial_groups`: the number of partition groups, now and at the first start.
     * `changes_settings`: whether the developer's part of cluster.toml differs from the server's.
     * `is_joining`: the machine gets only its environment, and the game from the cluster.
     """
@@ -68,6 +68,7 @@ class Plan:
     connserver: dict[str, bytes]
     backup: BackupSource | None
     groups: int
+    initial_groups: int
     changes_settings: bool
     is_joining: bool
 
@@ -138,6 +139,7 @@ def plan_machine(
         connserver={} if environment in found.environments else release.connserver,
         backup=None if is_joining else backup,
         groups=found.cluster.groups or initial_groups,
+        initial_groups=initial_groups,
         changes_settings=settings_digest(release.settings) != settings_digest(found.settings),
         is_joining=is_joining,
     )

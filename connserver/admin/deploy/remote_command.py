@@ -18,14 +18,21 @@ def ask_server(server: Server, cluster: str, words: Sequence[str], found: Survey
 
     The command's errors go to this process's standard error. `found` saves a survey of the server.
     """
-    python = service_python(server, cluster, found or survey(server, cluster))
-    command = [python, "-P", "-m", "connserver.cli", "--cluster", settings_path(cluster), *words, "--json"]
+    command = server_command(server, cluster, [*words, "--json"], found)
     lines: list[str] = []
     if server.run(command, lines.append):
         for first in range(len(lines)):  # the login shell may print something first
             with suppress(ValueError):
                 return json.loads("\n".join(lines[first:]))
     raise ClusterError(f"`cs-cluster {words[0]}` has failed on {server.destination}; see its message above")
+
+
+def server_command(
+    server: Server, cluster: str, words: Sequence[str], found: Survey | None = None
+) -> list[str]:
+    """Return the command line that runs `cs-cluster WORDS` for a deployed game. Raises ClusterError."""
+    python = service_python(server, cluster, found or survey(server, cluster))
+    return [python, "-P", "-m", "connserver.cli", "--cluster", settings_path(cluster), *words]
 
 
 def service_python(server: Server, cluster: str, found: Survey) -> str:

@@ -19,8 +19,13 @@ POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
 NO_ANSWER: Final = "no gossip process on this host is responding"
-FORECAST_ALERTS: Final[tuple[AlertName, ...]] = ("disk-filling", "history-short")
-"""A new release or a lower budget can raise these, although the restart has succeeded."""
+FORECAST_ALERTS: Final[tuple[AlertName, ...]] = (
+    "disk-filling",
+    "history-short",
+    "group-busy",
+    "gateway-busy",
+)
+"""A new release, a lower budget or displaced players can raise these, although the restart has succeeded."""
 WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "libraries-differ",
     "settings-differ",

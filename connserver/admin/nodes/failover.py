@@ -17,6 +17,7 @@ from connserver.admin.status import format_view, route_of
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.admin_api.topology import HandOff, SpreadGroups
+from connserver.cluster.capacity import preferred_primaries
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, Retryable
 from connserver.limits import PLUGIN_CHECK_S
@@ -90,7 +91,7 @@ def fail_over(
 
 @operation("balance", OPERATOR, Effect.DISRUPTS)
 def balance(admin: Admin, *, progress: Progress) -> Balanced:
-    """Spread the groups evenly, and move each primary to its group's first node if that node is alive.
+    """Spread the groups evenly, and move each primary to its preferred node if that node is alive.
 
     A group that cannot move does not stop the others; `PartlyBalanced` is raised at the end.
     """
@@ -98,10 +99,11 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
     status = admin.call(GetStatus())
     alive = {node.name for node in status.nodes if node.state == "alive"}
     impaired = {alert.about for alert in status.alerts if alert.name == "primary-moved"}
-    for route in admin.call(ListRoutes()).routes:
+    routes = admin.call(ListRoutes()).routes
+    primaries = preferred_primaries([route.replicas for route in routes])
+    for route, preferred in zip(routes, primaries, strict=True):
         try:
             _require_served(route)
-            preferred = route.replicas[0]
             if route.node != preferred and preferred in alive:
                 if f"node:{preferred}" in impaired:
                     raise ClusterError(

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
 from connserver.admin.following import follow_operations, refuse_previous_release
@@ -30,6 +30,8 @@ from connserver.protocol.ids import Groups
 BUSY_TIMEOUT_S: Final = 30.0
 """How long requests to a busy worker are retried."""
 RETRY_INTERVAL_S: Final = 0.5
+
+ResultT = TypeVar("ResultT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,24 +88,29 @@ def split_group(
 
 def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[SplitPlan], None]) -> int:
     """Ask for approval and reserve the new group, whose number is returned."""
-    refuse_unfinished(status.level, FeatureLevel.SPLIT)
-    refuse_previous_release(status)
     before = admin.groups
     after, new = groups_after_split(before, group), len(before)
-    if absent := [name for name in status.groups[group].replicas if name not in live_nodes(status)]:
-        raise ClusterError(
-            f"a split needs all nodes of group {group}, and {absent[0]} is not running: start or replace it"
-        )
+    refuse_split(status, group)
     approve(SplitPlan(group, new, after, next_ports(admin.config, new)))
     if admin.groups != before:  # the operator may have taken long to answer
         raise ClusterError(
             "nothing was changed: another command split a group concurrently; see `cs-cluster status`"
         )
-    _retry(admin, ReserveSplit(group=0, firsts=list(after.firsts)), BUSY_TIMEOUT_S)
+    call_when_free(admin, ReserveSplit(group=0, firsts=list(after.firsts)))
     # The cluster would do this itself, unless group 0's primary runs 0.3.0, which reports no reservation.
     with suppress(ClusterError):
         admin.call(PrepareGroup(firsts=list(after.firsts)))
     return new
+
+
+def refuse_split(status: Status, group: int) -> None:
+    """Raise ClusterError if the cluster could not finish a split of this group."""
+    refuse_unfinished(status.level, FeatureLevel.SPLIT)
+    refuse_previous_release(status)
+    if absent := [name for name in status.groups[group].replicas if name not in live_nodes(status)]:
+        raise ClusterError(
+            f"a split needs all nodes of group {group}, and {absent[0]} is not running: start or replace it"
+        )
 
 
 def groups_after_split(groups: Groups, group: int) -> Groups:
@@ -116,6 +123,7 @@ def groups_after_split(groups: Groups, group: int) -> Groups:
     return Groups((*groups.firsts, (first + last + 1) // 2))
 
 
-def _retry(admin: Admin, request: Request[object], timeout_s: float) -> None:
+def call_when_free(admin: Admin, request: Request[ResultT]) -> ResultT:
     """Send an idempotent request, and repeat it while the cluster is busy or a worker fails."""
-    retry(admin.clock, lambda: admin.call(request), (Retryable, OutcomeUnknown), timeout_s, RETRY_INTERVAL_S)
+    errors = Retryable, OutcomeUnknown
+    return retry(admin.clock, lambda: admin.call(request), errors, BUSY_TIMEOUT_S, RETRY_INTERVAL_S)

@@ -248,7 +248,7 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
             "NOT bring them back; to keep them, start the game before you restore it"
         )
     if groups < current_group_count(config):
-        yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group split` adds more"
+        yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group grow` adds more"
     if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
         yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
     if present.views:

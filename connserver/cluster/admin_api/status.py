@@ -69,6 +69,8 @@ class NodeStatus(NodeSummary):
     version: str = fallback("")
     level: int = fallback(0)
     """The highest feature level that it supports; 0 if unknown."""
+    machine: str = fallback("")
+    """The first node of its machine; "" if unknown."""
 
 
 class ProcessSummary(AdminRecord):
@@ -100,9 +102,11 @@ class GatewaySummary(AdminRecord):
     node: str
     endpoint: str
     clients: int
+    busy_percent: int | None = fallback(None)
+    """The part of the last seconds in which it was not idle; None if unknown."""
 
 
-class GatewayStatus(GatewaySummary):
+class GatewayStatus(GatewaySummary, kw_only=True):
     """A gateway in the full status."""
 
     name: str
@@ -152,6 +156,8 @@ class GroupSummary(AdminRecord):
     archived: int
     moving_to: list[str] = fallback([])
     waits: list[WaitStatus] = fallback([])
+    busy_percent: int | None = fallback(None)
+    """The part of the last seconds in which its primary was not idle; None if unknown."""
 
 
 class GroupStatus(GroupSummary, kw_only=True):
@@ -261,6 +267,8 @@ class Status(StatusSummary, kw_only=True):
     """The active feature level."""
     even: bool = fallback(False)
     """Whether groups are spread evenly across the nodes."""
+    suggested_groups: int = fallback(0)
+    """The number of groups that suits the machines' CPU cores; 0 if unknown."""
 
 
 class GetStatusSummary(Request[StatusSummary]):

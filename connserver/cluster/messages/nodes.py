@@ -169,6 +169,8 @@ class WorkerRecord(Row):
     * `is_refilling`: the archive has lost ops that it had confirmed, and lacks them still.
     * `has_checkpoint`: see `connserver.storage.checkpoints`.
     * `missing`: the groups whose primaries do not answer it.
+    * `busy_percent`, `is_busy`: a primary's utilization; see `connserver.runtime.utilization`.
+    * `hot_spot`: describes the one room, object or zone that causes most of its load, or is "".
     """
 
     group: Number
@@ -198,6 +200,9 @@ class WorkerRecord(Row):
     is_refilling: bool = False
     has_checkpoint: bool = False
     missing: Rows[Number] = field(default_factory=list)
+    busy_percent: Number | None = None
+    is_busy: bool = False
+    hot_spot: Text = ""
 
 
 class AlertRecord(Row):
@@ -297,6 +302,14 @@ class CheckResults(Row):
     cpu: Bounded[CpuStateName] = ""
 
 
+class MachineRecord(Row):
+    """A node's machine or container. `name` is that of its first node, and `is_full` means no free core."""
+
+    name: Text
+    cores: Number
+    is_full: bool
+
+
 class NodeRecord(Row):
     """The state of one node. Only that node writes it.
 
@@ -313,6 +326,7 @@ class NodeRecord(Row):
     * `notifier`: the latest report of its host's notifier.
     * `checks`: None in release 0.6.0.
     * `archive_proposal`: the latest one that it has accepted (`gossip.archive_choice`).
+    * `machine`: None in release 0.7.0, and until its supervisor has reported.
     """
 
     node: str
@@ -339,6 +353,7 @@ class NodeRecord(Row):
     notifier: NotifierReport | None = None
     checks: CheckResults | None = None
     archive_proposal: ArchiveReplacement | None = None
+    machine: MachineRecord | None = None
 
 
 class GetRecords(Row, tag=61):

@@ -73,6 +73,7 @@ class GatewayReport(Row, tag=42):
     * `problem`: why the gateway is not serving, or "".
     * `advice`: what to change so that recently rejected clients can connect.
     * `release`, `level`: its version, and the highest feature level that it supports.
+    * `busy_percent`, `is_busy`: see `connserver.runtime.utilization`. Release 0.7.0 reports neither.
     """
 
     name: Text
@@ -85,6 +86,8 @@ class GatewayReport(Row, tag=42):
     advice: Rows[Text] = field(default_factory=list)
     release: Text = ""
     level: Number = 1
+    busy_percent: Number | None = None
+    is_busy: bool = False
 
 
 class GatewayAdvice(Row, tag=44):

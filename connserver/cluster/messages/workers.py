@@ -112,6 +112,9 @@ class WorkerReport(Row, tag=32):
     has_checkpoint: bool = False
     missing: Rows[Number] = field(default_factory=list)
     snapshot_op: Number = 0
+    busy_percent: Number | None = None
+    is_busy: bool = False
+    hot_spot: str = ""
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -1,27 +1,58 @@
-/* The capacity page: memory, disk and WAL usage against their limits, and the methods that take the most time. */
+/* The capacity page: load, memory, disk and WAL usage against their limits, and the methods that take the most time. */
 
 import { Answer } from "./answer.js";
-import { html } from "./html.js";
+import { live } from "./cells.js";
+import { Subscribe, html } from "./html.js";
 import { Table } from "./table.js";
 import { count, duration, number, size } from "./words.js";
 
 const POLL_MS = 5000;
+const BUSY_SHARE = 0.7;
 const WARNING_SHARE = 0.75;
 const CRITICAL_SHARE = 0.9;
 const MAX_ROWS = 50;
 
 /** Returns the colour class for a used share of a limit. */
-export const toneOf = (share) => (share >= CRITICAL_SHARE ? "bad" : share >= WARNING_SHARE ? "warn" : "good");
+export const toneOf = (share, warningShare = WARNING_SHARE) => {
+  if (share >= CRITICAL_SHARE) return "bad";
+  return share >= warningShare ? "warn" : "good";
+};
+
+const Bar = ({ name, share, text, tone = toneOf(share) }) => html`
+  <span class=${`meter ${tone}`} role="meter" aria-label=${name} aria-valuemin="0" aria-valuemax="100"
+    aria-valuenow=${Math.round(100 * share)} aria-valuetext=${text}>
+    <span style=${{ width: `${100 * share}%` }}></span>
+  </span>
+  <small>${text}</small>`;
 
 const Meter = ({ name, used, limit }) => {
   if (!limit) return html`${size(used)}<small> no limit</small>`;
-  const share = Math.min(1, used / limit), text = `${size(used)} of ${size(limit)}`;
+  return html`<${Bar} name=${name} share=${Math.min(1, used / limit)} text=${`${size(used)} of ${size(limit)}`} />`;
+};
+
+const Busy = ({ percent }) => {
+  if (!Number.isFinite(percent)) return html`<small>unknown</small>`;
+  const share = percent / 100;
+  return html`<${Bar} name="Busy" share=${share} text=${`${percent}%`} tone=${toneOf(share, BUSY_SHARE)} />`;
+};
+
+/** The utilization of groups and gateways, the busiest first. */
+const Load = ({ status: { groups, gateways } }) => {
+  const processes = [
+    ...groups.map((row) => ({ name: `group ${row.id}`, node: row.primary, percent: row.busy_percent })),
+    ...gateways.map((row) => ({ name: `gateway ${row.endpoint}`, node: row.node, percent: row.busy_percent })),
+  ].sort((row, other) => (other.percent ?? 0) - (row.percent ?? 0));
+  const rows = processes.slice(0, MAX_ROWS).map(({ name, node, percent }) => ({
+    key: `${name} ${node}`,
+    cells: [name, node, html`<${Busy} percent=${percent} />`],
+  }));
   return html`
-    <span class=${`meter ${toneOf(share)}`} role="meter" aria-label=${name} aria-valuemin="0" aria-valuemax="100"
-      aria-valuenow=${Math.round(100 * share)} aria-valuetext=${text}>
-      <span style=${{ width: `${100 * share}%` }}></span>
-    </span>
-    <small>${text}</small>`;
+    <section aria-labelledby="load">
+      <h2 id="load">Load</h2>
+      <p>Each group and gateway can use one CPU core. If one stays above 70%, an alert says what helps.</p>
+      <${Table} caption="How busy each group and gateway is" head=${["process", "node", "busy"]} rows=${rows} />
+      ${processes.length > MAX_ROWS && html`<p class="hint">${number(processes.length - MAX_ROWS)} more with less load not shown.</p>`}
+    </section>`;
 };
 
 const nodeRow = (row) => ({
@@ -65,6 +96,7 @@ const methodRows = (methods) => {
 
 export const Capacity = () => html`
   <h1 tabindex="-1">Capacity</h1>
+  <${Subscribe} cell=${live}>${({ status }) => status && html`<${Load} status=${status} />`}<//>
   <${Answer} operation="resources" every=${POLL_MS}>${({ nodes, workers }) => html`
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>

@@ -34,6 +34,8 @@ const describeReplica = (member) => {
   return { variant: "copy", text: member.lag ? `backup, ${count(member.lag, "entry", "entries")} behind` : "backup" };
 };
 
+const Busy = ({ percent }) => Number.isFinite(percent) && html`<small>${percent}% busy</small>`;
+
 const MoveGroup = ({ group }) => {
   const others = group.members.filter(({ node, ready }) => ready && node !== group.primary).map(({ node }) => [node, node]);
   const name = `Group ${group.id}`;
@@ -72,7 +74,11 @@ class GroupRow extends Component {
     const primaryColumn = group.state === "ready" ? nodes.findIndex(({ name }) => name === group.primary) : -1;
     return html`
       <tr class=${`group ${pace(changes)}`}>
-        <th scope="row"><${MoveGroup} group=${group} /><small>${primaryColumn < 0 ? "no primary" : `${number(changes)} changes/s`}</small></th>
+        <th scope="row">
+          <${MoveGroup} group=${group} />
+          <small>${primaryColumn < 0 ? "no primary" : `${number(changes)} changes/s`}</small>
+          <${Busy} percent=${group.busy_percent} />
+        </th>
         ${members.map((member, column) => {
           const { variant, text } = describeReplica(member);
           return html`
@@ -88,10 +94,11 @@ class GroupRow extends Component {
 }
 
 const Gateways = ({ rows, traffic }) => html`
-  ${rows.slice(0, MAX_GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0 }) => html`
+  ${rows.slice(0, MAX_GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0, busy_percent: percent }) => html`
     <div class="gateway" key=${endpoint}>
       <strong>${number(clients)}<span class="unit"> ${clients === 1 ? "client" : "clients"}</span></strong>
       <span>${number(messages)}<span class="unit"> messages/s</span></span>
+      <${Busy} percent=${percent} />
       <${Curve} values=${traffic[endpoint] ?? []} />
       <small class="unit">${endpoint}</small>
     </div>`)}

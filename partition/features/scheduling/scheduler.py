@@ -12,7 +12,6 @@ from partition.features.scheduling.gate_polls import GatePolls
 from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.features.scheduling.periodic_tasks import PeriodicTasks
 from partition.features.scheduling.rewrites import Rewrites
-from partition.features.scheduling.saturation import Saturation
 from partition.features.scheduling.sweeps import Sweeps
 from partition.features.search.searches import Searches
 from partition.features.sessions.auth.waiting_logins import WaitingLogins
@@ -109,9 +108,7 @@ class Scheduler:
             ),
         )
         self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
-        self._saturation = Saturation(core.dispatcher)
 
     def slow(self) -> list[dict[str, str]]:
-        """The handlers that overload keeps from running as often as they should, or else its main cause."""
-        late = [row for part in self._may_be_slow for row in part.slow()]
-        return late or self._saturation.slow()
+        """The handlers that overload keeps from running as often as they should."""
+        return [row for part in self._may_be_slow for row in part.slow()]

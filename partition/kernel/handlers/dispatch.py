@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import traceback
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
@@ -96,6 +97,8 @@ class BaseDispatcher(ABC):
         self.runs = 0
         """How many callbacks have been executed."""
         self.times = CallbackTimes()
+        self.seconds_by_object: defaultdict[int, float] | None = None
+        """The handlers' time, which is collected only while the worker is busy."""
         self.causes: Causes | None = None
         """Where the causes of changes are collected; None if no history is kept."""
         self._context: HandlerContext | None = None
@@ -207,7 +210,7 @@ class BaseDispatcher(ABC):
         )
         if plugins.interceptor is not None and not policy.is_direct and me is not None:
             plugins.interceptor.prepare(context, me)
-        context.started = self.clock()
+        began = context.started = self.clock()
         try:
             return self._run(invocation, context)
         except BaseException as error:
@@ -223,6 +226,9 @@ class BaseDispatcher(ABC):
             if invocation.batch is not None:
                 invocation.batch.last_s = elapsed_s
             self.times[context.method.name].observe(elapsed_s)
+            if self.seconds_by_object is not None and me is not None:
+                # In a batch, `elapsed_s` is only that of the last step.
+                self.seconds_by_object[me] += context.started - began + elapsed_s
             if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
                 self._on_slow(context.method, elapsed_s * 1000)
 

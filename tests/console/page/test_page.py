@@ -489,3 +489,14 @@ def test_backups_are_listed_with_their_commands(tab: Tab, console: CannedConsole
     tab.press("Copy cs-cluster restore --before 00001f3")
     tab.sees("The command was copied.")
     assert tab.run("window.copied") == "cs-cluster restore --before 00001f3"
+
+
+def test_the_load_of_groups_and_gateways_is_shown(tab: Tab, console: CannedConsole) -> None:
+    console.status["groups"][1]["busy_percent"] = 72
+    console.status["gateways"][0]["busy_percent"] = 95
+    tab.sees("72% busy")
+    tab.sees("95% busy")
+    go(tab, "#/capacity")
+    tab.sees("Each group and gateway can use one CPU core")
+    meters = "[...document.querySelectorAll('[aria-label=Busy]')].map((meter) => meter.className)"
+    assert tab.run(meters) == ["meter bad", "meter warn"]

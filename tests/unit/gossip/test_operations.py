@@ -44,6 +44,24 @@ def test_a_reserved_split_finishes_after_a_crash_at_any_step(step: int, victims:
     assert placement(mesh) == [{*NODES}] * 2
 
 
+@pytest.mark.slow
+@pytest.mark.ci
+def test_a_split_cluster_spreads_its_primaries_when_it_starts_but_not_later() -> None:
+    def primaries() -> list[str]:
+        return [group["primary"] for group in mesh.status()["groups"]]
+
+    mesh = idle_mesh()
+    mesh.reserved = HALVES
+    mesh.until(lambda: mesh.firsts and mesh.is_idle)
+    assert primaries() == ["n1", "n1"]
+    mesh.crash(*NODES)
+    mesh.until(lambda: mesh.is_idle and len({*primaries()}) == 2)
+    first, second = primaries()
+    mesh.result(first, "failover", group=0, to=second)
+    mesh.pass_time(4.0)
+    assert primaries() == [second, second]
+
+
 def test_a_split_whose_reservation_was_lost_in_a_failover_reserves_again() -> None:
     mesh = idle_mesh()
     mesh.reserved = HALVES

@@ -16,6 +16,7 @@ from connserver.runtime.memory_needs import (
     EMPTY_WORKER_RESIDENT_BYTES,
     MACHINE_SHARE,
     GroupSize,
+    is_protective,
     mebibytes,
     overdraft,
     suggested_limit,
@@ -50,10 +51,7 @@ def limit_advice(config: ClusterConfig) -> str:
     groups = current_group_count(config)
     workers = sum(len(groups_on(config, node.name, range(groups))) for node in config.host_nodes)
     (total, scope), limit = total_memory(), config.limits.worker_memory_mb
-    if (
-        not workers
-        or 0 < workers * ((limit << 20) - EMPTY_WORKER_BYTES + EMPTY_WORKER_RESIDENT_BYTES) <= total
-    ):
+    if not workers or is_protective(limit << 20, total, workers):
         return ""
     problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
     return (

@@ -14,7 +14,12 @@ from connserver.admin.client import Admin
 from connserver.admin.host.checks.check import CheckResult, ConfigFault, check_config
 from connserver.admin.host.checks.memory import limit_advice
 from connserver.admin.host.checks.prerequisites import exposed_secrets, notifier_problem
-from connserver.admin.host.checks.production_settings import cores_advice, setting_advice, setting_faults
+from connserver.admin.host.checks.production_settings import (
+    cores_advice,
+    setting_advice,
+    setting_faults,
+    useful_groups,
+)
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.rolling import try_status
 from connserver.admin.operations import ignore
@@ -60,7 +65,10 @@ class _ProductionCheck:
         if (advice := limit_advice(self._config)) and advice not in self._result.notes:
             self._result.notes.append(advice)
         machines = len({node.host for node in self._config.nodes})
-        if advice := cores_advice(current_group_count(self._config), system.usable_cores(), machines):
+        cores = system.usable_cores()
+        groups = current_group_count(self._config)
+        useful = useful_groups(self._config.cluster.partition_groups, cores, machines)
+        if advice := cores_advice(groups, useful, cores * machines, "cs-cluster group grow"):
             self._result.notes.append(advice)
         if unfinished := unfinished_upgrade(self._config):
             self._add_advice(unfinished)

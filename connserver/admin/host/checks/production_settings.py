@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from connserver import system
+from connserver.cluster.capacity import suggested_groups
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.reading import Problem
 from connserver.util.addresses import is_loopback
@@ -88,14 +89,19 @@ def setting_advice(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
-def cores_advice(groups: int, cores: int, machines: int) -> str:
-    """Say if more groups would use more of the machines, which have this many cores each; else return ""."""
-    useful = cores * (machines if machines > 2 else 1) // 2  # of two nodes, one has all groups
+def useful_groups(initial: int, cores: int, machines: int) -> int:
+    """The number of groups that suits machines with this many cores each."""
+    leaders = machines if machines > 2 else 1  # of two nodes, one has all groups
+    return suggested_groups(initial, [cores] * leaders)
+
+
+def cores_advice(groups: int, useful: int, cores: int, command: str) -> str:
+    """Say that `command` would use more of the cluster's `cores`; "" if it has the `useful` groups."""
     if groups >= useful:
         return ""
     return (
-        f"the game's handlers can use only {groups} of {cores * machines} CPU cores, one for each partition "
-        f"group; once a worker gets busy, grow to at most {useful} groups with `cs-cluster group split`"
+        f"the game's handlers can use only {groups} of {cores} CPU cores, one for each partition group; "
+        f"before a launch, or once a group gets busy, grow to {useful} groups with `{command}`"
     )
 
 

@@ -9,6 +9,7 @@ from base64 import b64encode
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from click.testing import CliRunner
 
 from connserver.admin.deploy import execution, machines, upload
 from connserver.admin.deploy import plan as planning
@@ -19,6 +20,7 @@ from connserver.admin.deploy.server import outcome
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import MARKER, survey
 from connserver.admin.operations import ignore
+from connserver.cli import deploy
 from connserver.cluster.states import BACKUP, BACKUP_NOT_TAKEN, CERTIFICATES
 from connserver.config import ClusterConfig, LocalConfig, NodeConfig
 from connserver.config.load import load_for_other_host
@@ -232,3 +234,34 @@ def test_a_failed_backup_is_repeated_once_the_archive_is_back(monkeypatch, secon
     monkeypatch.setattr(outcome, "await_archive", wait)
     monkeypatch.setattr(outcome, "_retry_jobs", lambda config: wait.called and problems.append(second))
     assert outcome._await_backup(Mock(clock=VirtualClock()), "") == second
+
+
+@pytest.mark.parametrize(
+    ("words", "answer", "is_deployed", "grows"),
+    [
+        (["--yes"], "y", True, False),
+        ([], "", True, False),
+        ([], "y", True, True),
+        (["--yes", "--grow"], "", True, True),
+        (["--yes", "--grow"], "", False, False),
+        (["--dry-run", "--grow"], "y", True, False),
+    ],
+)
+def test_groups_are_split_only_with_a_consent_of_their_own(
+    plan, tmp_path, monkeypatch, words, answer, is_deployed, grows
+):
+    server = Machine(1, cores="8")
+    deployment = plan(server)
+    server.fields = member(1, "").fields
+    server.run = Mock()
+    monkeypatch.setattr(machines, "plan_machines", Mock(return_value=deployment))
+    monkeypatch.setattr(execution.Execution, "run", lambda self: is_deployed)
+    monkeypatch.setattr("connserver.cli.offsite.ask_for_destination", lambda deployment: False)
+    monkeypatch.setattr(deploy, "confirm", Mock())
+    monkeypatch.setattr(deploy, "at_terminal", lambda: True)
+    settings = {"cluster": tmp_path / "cluster.toml"}
+    result = CliRunner().invoke(deploy.deploy_command, ["root@m1", *words], f"{answer}\n", obj=settings)
+    assert result.exception is None
+    assert ("SPLIT the game into 4" in result.output) == ("--grow" in words)
+    commands = [" ".join(each.args[0][-4:]) for each in server.run.call_args_list]
+    assert commands == ["group grow 4 --yes"] * grows

@@ -1,13 +1,14 @@
 """After a restore, each group begins its log after the archive's last op, exactly once."""
 
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from connserver.admin.backup import restore
 from connserver.admin.backup.restore import _try_start_group
 from connserver.cluster.admin_api.recovery import BeginEra
 from connserver.protocol.ids import split_base_op
-from tests.support.status import NODES, route
+from tests.support.status import NODES, cluster_status, route
 
 
 @pytest.mark.parametrize(
@@ -16,5 +17,15 @@ from tests.support.status import NODES, route
 def test_the_empty_log_of_a_split_group_is_not_a_restored_one(base, has_started):
     admin = Mock()
     admin.call.return_value = Mock(base=base, status="normal")
-    assert _try_start_group(admin, route(1), set(NODES)) == has_started
+    assert _try_start_group(admin, route(1), "n1", set(NODES)) == has_started
     assert isinstance(admin.call.call_args.args[0], BeginEra) != has_started
+
+
+def test_split_groups_begin_on_different_nodes(monkeypatch):
+    admin = MagicMock()
+    call = admin.return_value.__enter__.return_value.call
+    call.return_value = Mock(nodes=cluster_status().nodes, routes=[*map(route, range(4))], base=0)
+    monkeypatch.setattr(restore, "Admin", admin)
+    restore._try_start_groups(Mock(), Mock())
+    requests = [each.args[0] for each in call.call_args_list]
+    assert [each.node for each in requests if isinstance(each, BeginEra)] == [*NODES, "n1"]

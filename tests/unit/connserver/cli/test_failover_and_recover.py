@@ -173,8 +173,8 @@ class TestBalance:
         assert run("balance").output.startswith("nothing to move: ")
 
     def test_a_group_that_cannot_be_moved_is_reported_and_the_others_move(self, cluster: FakeCluster) -> None:
-        for row in cluster.routes:
-            row["replicas"] = ["n2", "n1", "n3"]
+        for row, first in zip(cluster.routes, ("n1", "n2", "n3"), strict=True):
+            row["replicas"] = [first, *sorted({*NODES} - {first})]
 
         def refuse(group: int, to: str) -> None:
             if group == 1:
@@ -184,17 +184,18 @@ class TestBalance:
         cluster.on["failover"] = refuse
         result = run("balance")
         assert isinstance(result.exception, ClusterError) and "not in step" in str(result.exception)
-        assert result.output.count("n1 → n2") == 2
+        assert "group 2: n1 → n3" in result.output
         assert json.loads(run("balance", "--json").output)["failed"] == ["n2 is not in step"]
 
     def test_a_group_that_is_not_served_is_an_error(self, cluster: FakeCluster) -> None:
         cluster.routes[1] |= {"state": "unavailable", "reason": "n2 is dead", "replicas": []}
+        cluster.on["failover"] = lambda group, to: cluster.move(group, to)
         error = run("balance").exception
         assert isinstance(error, ClusterError) and "group 1 is unavailable: n2 is dead" in str(error)
 
     def test_no_group_moves_to_a_dead_node(self, cluster: FakeCluster) -> None:
         cluster.routes[0]["replicas"] = ["n3", "n1", "n2"]
-        cluster.states["n3"] = "dead"
+        cluster.states |= {"n2": "dead", "n3": "dead"}
         assert json.loads(run("balance", "--json").output) == {"moved": [], "failed": [], "spread": []}
 
 

@@ -41,9 +41,10 @@ def print_status(monkeypatch: pytest.MonkeyPatch) -> PrintStatus:
 
 
 def test_values_of_the_whole_group_are_only_in_its_first_row(print_status: PrintStatus) -> None:
-    assert print_status(groups=[group_status(2, view=(1 << 32) + 4, members=REPLICAS)])[-4:] == [
-        "group|partitions|state|view|node|replica|commit|lag|archived",
-        "2|0–65535|ready|1.4|n1|primary|7|0|6",
+    group = group_status(2, view=(1 << 32) + 4, members=REPLICAS, busy_percent=72)
+    assert print_status(groups=[group])[-4:] == [
+        "group|partitions|state|busy|view|node|replica|commit|lag|archived",
+        "2|0–65535|ready|72%|1.4|n1|primary|7|0|6",
         "n2|behind by 3 ops|7|3|5",
         "n3|no report",
     ]

@@ -86,7 +86,9 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
     assert [row["name"] for row in status["processes"]] == [
         f"{prefix}-{name}{suffix}" for name in mesh.names for prefix, suffix in (("g", ""), ("w", "-0"))
     ]
-    assert status["gateways"] == [{"node": "n1", "endpoint": "127.0.0.1:9000", "clients": 12}]
+    assert status["gateways"] == [
+        {"node": "n1", "endpoint": "127.0.0.1:9000", "clients": 12, "busy_percent": None}
+    ]
     assert status["groups"][1] == {
         "waits": [],
         "id": 1,
@@ -99,6 +101,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
         "commit": 20,
         "archived": 17,
         "moving_to": [],
+        "busy_percent": None,
     }
     assert status["storage"] == {"state": "ok", "lag_ops": 12, "node": ""}
     json.dumps(status)

@@ -11,6 +11,7 @@ from connserver.cluster.messages import OutputKind, RequestKind, Requests
 from connserver.world import Avatar, Entity, World
 from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.input_backlog import MAX_INPUTS_PER_PLAYER
+from partition.process.workload import Workload
 from partition.serving import intake
 from partition.serving.intake import TIME_SLICE_S
 from tests.support.primary import GRANT, PrimaryHarness
@@ -35,6 +36,7 @@ class Game:
         self.loop, self.group = self.primary.loop, self.primary.group
         self.primary.has_lease = True
         self.primary.open()
+        self.workload = Workload(self.group, float)
 
     def work(self, kind, hz, who=None, value=None):
         self.loop.now += self.cores[kind] / hz / len(PLAYERS)
@@ -150,7 +152,12 @@ class Game:
                     self.rooms[targets[0]], self.acks[targets[0]] = frame["room"], frame.get("ack")
 
     def slow(self):
-        return [row["method"] for row in self.group.scheduler.slow()]
+        return [row["method"] for row in self.workload.slow()]
+
+    def report_for(self, seconds, name=None, calls=1):
+        for _ in range(seconds):
+            self.play(1, name, calls)
+            self.workload.sample()
 
     def fewest(self, kind):
         counts = [len(values) for key, values in self.ran.items() if key[0] == kind]
@@ -246,11 +253,40 @@ def test_a_call_is_not_blamed_for_a_crash_in_the_input_after_it(game):
 def test_overload_by_calls_is_reported_although_ticks_are_on_time(game):
     game.join("board:{}")
     game.cores.update(calls=1.1 * len(PLAYERS))
-    game.play(4)
+    game.report_for(20)
     assert game.slow() == ["game.trade"]
     game.cores.clear()
-    game.play(3.1)
+    game.report_for(12)
     assert game.slow() == []
+
+
+def test_a_worker_that_is_saturated_outside_its_handlers_is_reported(game):
+    game.join("board:{}")
+    game.workload = Workload(game.group, game.loop.time)
+    game.cores.update(calls=0.05 * len(PLAYERS))
+    game.report_for(20)
+    assert game.workload.utilization.is_busy
+    assert game.slow() == ["game.trade"]
+    assert not game.workload.hot_spot, "one object has all handlers, but they are not the cause"
+
+
+@pytest.mark.parametrize(("room", "is_hot"), [("match:all", True), ("match:{}", False)])
+def test_one_room_that_causes_the_load_is_named(game, room, is_hot):
+    game.join(room)
+    game.cores.update(inputs=0.8, calls=0.05 * len(PLAYERS))
+    game.report_for(10, "game.act")
+    assert 75 <= game.workload.utilization.percent <= 90
+    assert game.workload.hot_spot.startswith("room or object (match ") == is_hot
+
+
+@pytest.mark.parametrize("is_crowded", [True, False])
+def test_one_zone_that_causes_the_load_is_named(game, monkeypatch, is_crowded):
+    if is_crowded:
+        monkeypatch.setitem(globals(), "CORNERS", CORNERS[:1] * len(PLAYERS))
+    game.join("realm")
+    game.cores.update(inputs=0.8)
+    game.report_for(10, "realm.act")
+    assert game.workload.hot_spot.startswith("zone of realm") == is_crowded
 
 
 def test_changes_that_nobody_awaits_share_the_commit_of_the_next_frames(game):
