@@ -12,6 +12,7 @@ from partition.messages import world_operations as world
 from partition.messages.decoding import read_operation
 from partition.messages.ledger_operations import ApplyEntry, AskReplay, EntryStatus, PlaceEntry, ReplayEnded
 from partition.messages.search_operations import CursorKey, CursorKeyWanted, Matches, SearchPartitions
+from partition.messages.slot_operations import PassSlot, SlotGrant, SlotReport
 
 
 def receiver_of(operation: op.Operation) -> int | None:
@@ -82,6 +83,8 @@ def receiver_of(operation: op.Operation) -> int | None:
         case ApplyEntry() | EntryStatus() | AskReplay() | ReplayEnded():
             return None
         case SearchPartitions() | Matches() | CursorKeyWanted() | CursorKey():
+            return None
+        case SlotReport() | SlotGrant() | PassSlot():
             return None
         case _:
             assert isinstance(operation, op.EventsDropped | op.Wake), operation
