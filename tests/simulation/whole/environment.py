@@ -28,6 +28,7 @@ from connserver.config import ClusterConfig
 from connserver.config.plugin_manifest import read_manifest
 from connserver.plugin.package import Package, digest_of, pack, unpack
 from connserver.runtime.clock import ClusterClock
+from connserver.system import event_loop
 from connserver.transport import driver, sockets
 from partition import worker
 from partition.declared.plugin_table import PluginTable
@@ -207,6 +208,7 @@ def simulated_environment(world: WholeWorld) -> Iterator[None]:
         (time, "time", wall),
         (time, "monotonic", monotonic),
         (time, "perf_counter", monotonic),
+        (event_loop, "_libuv_busy_clock", lambda loop: lambda: 0.0),
         (running, "boot_clock_ns", lambda: int(boot_clock() * 1e9)),
         (driver.Flush.__init__, "__defaults__", clocked(driver.Flush, clocks)),
         (ClusterClock.__init__, "__defaults__", clocked(ClusterClock, clocks)),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from connserver.admin import calls, objects, rooms, usage, worlds
-from connserver.admin.nodes import failover, groups
+from connserver.admin.nodes import failover, groups, growth
 from connserver.admin.players import moderation, purchases, sessions, users
 from connserver.admin.plugins import plugin_secrets
 from connserver.admin.plugins.operations import list_plugins
@@ -38,7 +38,12 @@ LISTINGS = (
 
 class Operations(Feature):
     def patches(self) -> list[Patch]:
-        return [(groups, "POLL_INTERVAL_S", 0.2)]
+        return [
+            (groups, "POLL_INTERVAL_S", 0.2),
+            # Simulated machines have neither memory nor ports.
+            (growth, "forecast_memory", lambda *arguments: []),
+            (growth, "check_ports", lambda *arguments: {}),
+        ]
 
     @action(0.7, blocks=True)
     def split(self, turn: Turn) -> None:
@@ -48,6 +53,10 @@ class Operations(Feature):
                 self.admin, turn.pick(existing), approve=lambda plan: None, progress=TracedProgress()
             )
             self.world.coverage["splits"] += 1
+
+    @action(0.2, blocks=True)
+    def grow(self, turn: Turn) -> None:
+        growth.grow_groups(self.admin, MAX_GROUPS, approve=lambda plan: None, progress=TracedProgress())
 
     @action(1, blocks=True)
     def fail_over(self, turn: Turn) -> None:
