@@ -125,6 +125,7 @@ WarningAlertName = Literal[
     "transactions-postponed",
     "group-busy",
     "gateway-busy",
+    "game-full",
     "ticks-late",
     "calls-rejected",
     "jobs-late",

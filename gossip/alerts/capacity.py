@@ -12,8 +12,8 @@ from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 
 NO_FREE_CORE: Final = (
-    "Its machine has no free CPU core. To protect those who play, set `max_players` in `[limits]` and run "
-    "`cs-cluster apply`; newcomers then wait in line. For more players, add cores or machines."
+    "Its machine has no free CPU core. To protect those who play, run `cs-cluster user limit COUNT`; "
+    "newcomers then wait in line. For more players, add cores or machines."
 )
 
 

@@ -337,6 +337,12 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
 
 
 def _backlogs(row: WorkerRecord) -> Iterable[Alert]:
+    if "logins" in row.backlogs:
+        text = (
+            "The game is full, and players wait in line; see `cs-cluster user limit`. Raise the limit if "
+            "`cs-cluster status` shows that the groups have time to spare."
+        )
+        yield Alert("game-full", "cluster", text)
     if "jobs" in row.backlogs:
         text = (
             f"Group {row.group} has a backlog of jobs; see `cs-cluster parked list --waiting`. Give their "

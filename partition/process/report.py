@@ -101,7 +101,11 @@ def backlogs(group: Group) -> list[str]:
     """Name the kinds of work that are late enough for an alert."""
     if group.dispatcher.level < FeatureLevel.RETRIES:
         return []
-    is_late = {"jobs": group.jobs.delay_s > JOBS_LATE_S, "timers": group.timer_runs.delay_s > TIMERS_LATE_S}
+    is_late = {
+        "jobs": group.jobs.delay_s > JOBS_LATE_S,
+        "timers": group.timer_runs.delay_s > TIMERS_LATE_S,
+        "logins": group.session_services.player_limit.is_full,
+    }
     return [kind for kind in is_late if is_late[kind]]
 
 

@@ -24,6 +24,7 @@ FORECAST_ALERTS: Final[tuple[AlertName, ...]] = (
     "history-short",
     "group-busy",
     "gateway-busy",
+    "game-full",
 )
 """A new release, a lower budget or displaced players can raise these, although the restart has succeeded."""
 WAITING_ALERTS: Final[tuple[AlertName, ...]] = (

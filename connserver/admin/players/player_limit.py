@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from connserver.admin.client import Admin
+from connserver.admin.operations import Effect, operation
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.players import GetOccupancy, LimitPlayers, Occupancy
 
 
-def limit_players(admin: Admin, limit: int) -> None:
+@operation("user.limit", OPERATOR, Effect.CHANGES, in_console=False)
+def limit_players(admin: Admin, limit: int) -> Empty:
     """Set the limit, or remove it with 0."""
-    admin.call(LimitPlayers(group=0, limit=limit))
+    return admin.call(LimitPlayers(group=0, limit=limit))
 
 
 def occupancy(admin: Admin) -> Occupancy:

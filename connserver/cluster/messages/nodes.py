@@ -164,7 +164,7 @@ class WorkerRecord(Row):
     * `reserved`: in group 0, the first partition of each group after the latest split that was started.
     * `operations`: the long operations that it performs as the primary.
     * `waits`: its oldest stalled transactions.
-    * `backlogs`: "jobs" and "timers", if they run late because too many are waiting.
+    * `backlogs`: "jobs" and "timers", if too many are waiting, and "logins" if the game is full.
     * `rejected`: the methods that it rejects for many players since its plugins changed.
     * `is_refilling`: the archive has lost ops that it had confirmed, and lacks them still.
     * `has_checkpoint`: see `connserver.storage.checkpoints`.

@@ -55,12 +55,13 @@ def test_status_has_the_load_of_other_nodes():
         (8, "", BUSY, {}, "`cs-cluster group grow`"),
         (8, "n1", BUSY, {}, "`cs-cluster group grow`"),
         (2, "", BUSY, {}, "`cs-cluster group split 0`"),
-        (8, ALL, BUSY, {}, "`max_players`"),
-        (1, "", BUSY, {}, "`max_players`"),  # a container on an idle host
+        (8, ALL, BUSY, {}, "`cs-cluster user limit COUNT`"),
+        (1, "", BUSY, {}, "`cs-cluster user limit COUNT`"),  # a container on an idle host
         (8, "", {**BUSY, "hot_spot": "zone"}, {}, "One zone causes most of the load, so a split would not"),
         (8, "", {"slow": [{"method": "tick"}]}, {}, "with tick. Do less work"),
+        (8, "", {"backlogs": ["logins"]}, {}, "The game is full"),
         (8, "", {}, BUSY, "`cs-cluster gateway add"),
-        (8, ALL, {}, BUSY, "`max_players`"),
+        (8, ALL, {}, BUSY, "`cs-cluster user limit COUNT`"),
     ],
 )
 def test_the_alert_names_what_helps(cores, full, worker, gateway, remedy):

@@ -22,6 +22,9 @@ ROUND_S: Final = 0.25
 LATE_S: Final = 1.5
 """The order of arrival does not wait for a group whose report is this old."""
 
+FULL_MEMORY_S: Final = 60.0
+"""A game counts as full for this much longer, so that its alert does not flap."""
+
 SILENT_S: Final = 10.0
 """A group that is out of contact for this long uses its proportional share of the limit."""
 
@@ -48,13 +51,11 @@ class Allocation:
         self._known: dict[int, _Known] = {}
         self._unanswered: dict[int, SlotReport] = {}
         self._answered_at = -inf
+        self._full_at = -inf
 
-    def totals(self) -> tuple[int, int]:
-        """Return the numbers of players and of waiting logins."""
-        reports = [known.report for known in self._known.values() if known.report is not None]
-        players = sum(report.players for report in reports)
-        waiting = sum(report.line[-1][0] for report in reports if report.line)
-        return players, waiting
+    def was_full(self, now: float) -> bool:
+        """Whether players have recently waited without a free slot."""
+        return abs(now - self._full_at) < FULL_MEMORY_S
 
     def receive(self, report: SlotReport, now: float) -> None:
         """Record a report."""
@@ -77,6 +78,9 @@ class Allocation:
             return dict.fromkeys(unanswered, SlotGrant(0))
 
         reports, free = self._count(limit, groups, now)
+        waiting = sum(report.line[-1][0] for report in reports.values() if report.line)
+        if waiting > free and len(reports) == len(groups):
+            self._full_at = now
         wanted, places = _divide(free, reports, now)
         unassigned = max(0, free - sum(self._known[group].slots for group in reports))
         # A group that does not report may not know of the limit.

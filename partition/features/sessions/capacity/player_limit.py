@@ -47,7 +47,7 @@ class PlayerLimit:
     def __init__(self, core: Core, terminator: SessionTerminator) -> None:
         self.limit = 0
         self.line = Line()
-        self.allocation = Allocation()
+        self._allocation = Allocation()
         self._core = core
         self._turn = core.turn
         self._oid = object_id(core.first_partition, PLAYER_LIMIT_LOCAL)
@@ -61,6 +61,11 @@ class PlayerLimit:
         core.router.handle(SlotGrant, self._on_grant)
         core.router.handle(PassSlot, self._on_pass)
         terminator.kicked.connect(self._verify_again)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the limit keeps players waiting. Only the first group knows."""
+        return bool(self.limit) and self._allocation.was_full(self._turn.now)
 
     def load(self) -> None:
         """Read the stored limit."""
@@ -134,7 +139,7 @@ class PlayerLimit:
 
     def next_due(self) -> float:
         """Return when `run` is needed. Without a line, reports share the worker's tick of each second."""
-        due = self.allocation.next_due()
+        due = self._allocation.next_due()
         if self.limit and self.line.waiters:
             due = min(due, self._next_report())
         return due
@@ -168,12 +173,12 @@ class PlayerLimit:
 
     def _on_report(self, report: SlotReport) -> None:
         if report.group < len(self._core.router.groups):  # otherwise it has just been split off
-            self.allocation.receive(report, self._turn.now)
+            self._allocation.receive(report, self._turn.now)
             self._answer_reports()
 
     def _answer_reports(self) -> None:
         router = self._core.router
-        for group, grant in self.allocation.answer(self.limit, router.groups, self._turn.now).items():
+        for group, grant in self._allocation.answer(self.limit, router.groups, self._turn.now).items():
             router.send_volatile(object_id(router.groups.firsts[group], 0), grant)
 
     def _on_grant(self, grant: SlotGrant) -> None:

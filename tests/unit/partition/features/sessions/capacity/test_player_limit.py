@@ -13,6 +13,7 @@ from partition.features.sessions.auth import logins
 from partition.features.sessions.capacity.allocation import SILENT_S
 from partition.features.sessions.capacity.line import UPDATES_PER_ROUND
 from partition.loading.assembly import assemble
+from partition.process.report import backlogs
 from partition.serving.commands.operator_requests import operate
 from tests.support.shards import Shards, as_gateway
 
@@ -99,6 +100,18 @@ def test_players_enter_in_order_and_see_their_places(groups):
 def test_nobody_waits_while_there_is_room():
     game = Game(100)
     assert [game.arrive() for _ in range(20)] == game.inside
+
+
+def test_a_line_is_reported_for_a_minute_but_a_wait_for_a_free_slot_is_not():
+    game = Game(2)
+    game.crowd(2)
+    assert not backlogs(game.members[0])
+    game.close(*game.crowd(1))
+    game.wait()
+    assert backlogs(game.members[0]) == ["logins"]
+    game.now += 60
+    game.wait()
+    assert not backlogs(game.members[0])
 
 
 def test_the_limit_changes_live_and_disconnects_nobody():
