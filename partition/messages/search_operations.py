@@ -25,20 +25,25 @@ class Search(Record):
 
 
 class SearchPartitions(Operation, tag="search"):
-    """Asks the group of partition `first` for its matches up to partition `last`."""
+    """Asks the group of partition `first` for its matches up to partition `last`.
+
+    With a `share`, the group may stop after that many, instead of showing a whole page.
+    """
 
     origin: int
     search: Search
     caller: Caller
     first: int
     last: int
+    share: int = 0
 
 
 class Matches(Operation, tag="search.matches"):
     """The first page of the partitions `first` through `last`, which can be fewer than were asked for.
 
     `rows` has each object's key and packed item. `differs`: the group has another form of the kind than the
-    searcher. `is_converted`: its migrations change values on which the search depends.
+    searcher. `is_converted`: its migrations change values on which the search depends. `stopped_at` is the
+    key of the next match, if the group has stopped at its share.
     """
 
     origin: int
@@ -49,6 +54,7 @@ class Matches(Operation, tag="search.matches"):
     differs: bool = False
     is_converted: bool = False
     error: Refusal | None = None
+    stopped_at: bytes = b""
 
 
 class CursorKeyWanted(Operation, tag="search.key.wanted"):

@@ -1,6 +1,7 @@
 """`ctx.objects.search`: a scatter-gather query over all groups.
 
-* `searches`: in the caller's group. Asks every group for its first page, and merges them.
+* `searches`: in the caller's group. Asks every group for its likely share of the page, and merges the
+  answers. A group that has more of the page is asked again, for a whole one.
 * `responder`: in every group. Scans the index in steps, and runs `show` on the matches.
 * `cursors`: hides a page's position from clients.
 

@@ -31,6 +31,9 @@ from partition.objects.search.selection import Scan
 
 BUILD_STEP_OBJECTS: Final = 64
 
+CHEAP_SCAN_BATCHES: Final = 8
+"""A longer scan shows a whole page despite its share, because a second question would repeat the scan."""
+
 VERSIONS_DIFFER: Final = "the groups run different versions of the game"
 
 
@@ -111,11 +114,19 @@ class Responder:
             yield
         show, partitions = self._method(kind, search.show), range(question.first, question.last + 1)
         rows: list[tuple[bytes, bytes]] = []
-        size, has_more = 0, False
+        size = batches = 0
+        has_more = False
         for key in Scan(index, search.selection, partitions, search.limit + 1):
-            if key is not None and (has_more := is_full(len(rows), size, search.limit)):
+            if key is None:
+                batches += 1
+            elif is_full(len(rows), size, search.limit):
+                has_more = True
                 break
-            if key is not None and (item := self._show(show, id_in(key), question)):
+            elif 0 < question.share <= len(rows) and batches <= CHEAP_SCAN_BATCHES:
+                has_more = True
+                matches = replace(matches, stopped_at=key)
+                break
+            elif item := self._show(show, id_in(key), question):
                 rows.append((key, item))
                 size += len(item)
             yield

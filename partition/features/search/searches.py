@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf, sqrt
 from typing import ClassVar, Final, cast
 
 from msgspec import Struct, field
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_GROUP, SEARCHES_PER_USER
-from connserver.protocol.ids import object_id, partition_of
-from connserver.protocol.model import Message, Value, unpack
+from connserver.protocol.ids import PARTITIONS, object_id, partition_of
+from connserver.protocol.model import Message, unpack
 from connserver.protocol.records import record_reader, replace
 from partition.features.core import Core
 from partition.features.search.cursors import Cursors
@@ -47,6 +48,7 @@ class _Progress(Struct):
     deadline: float
     missing: dict[int, int]
     ask_at: float = 0.0
+    wants_whole_pages: bool = False
     answers: list[Matches] = field(default_factory=list)
 
 
@@ -125,8 +127,15 @@ class Searches:
         except ClientError as error:
             self._finish(oid, None, Refusal.of(error))
             return
+        # After a failover, a primary of the previous release would take a share for a whole page.
+        asks_for_shares = (
+            self._core.dispatcher.level >= FeatureLevel.RESTORES and not progress.wants_whole_pages
+        )
         for first, last in progress.missing.items():
-            question = SearchPartitions(origin=oid, search=search, caller=caller, first=first, last=last)
+            share = _likely_share(search.limit, last - first + 1) if asks_for_shares else 0
+            question = SearchPartitions(
+                origin=oid, search=search, caller=caller, first=first, last=last, share=share
+            )
             self._core.router.send_volatile(object_id(first, 0), question)
 
     def _on_matches(self, matches: Matches) -> None:
@@ -148,20 +157,25 @@ class Searches:
         elif any(each.differs for each in answers) and any(each.is_converted for each in answers):
             self._finish(matches.origin, None, unavailable(VERSIONS_DIFFER))
         elif not progress.missing:
-            self._finish(matches.origin, self._merge(progress.stored.search, answers))
+            self._merge(matches.origin, progress)
 
-    def _merge(self, search: Search, answers: list[Matches]) -> Message:
-        rows = sorted((row for each in answers for row in each.rows), reverse=search.selection.descending)
-        items: list[Value] = []
-        size = 0
-        for _, packed in rows:
-            if is_full(len(items), size, search.limit):
-                break
-            items.append(unpack(packed)["item"])
-            size += len(packed)
-        has_more = len(rows) > len(items) or any(each.has_more for each in answers)
-        cursor = self._cursors.encrypt(search, rows[len(items) - 1][0]) if has_more else None
-        return {"items": items, "next": cursor}
+    def _merge(self, oid: int, progress: _Progress) -> None:
+        """Return the page, or ask again in the groups that have held back a match which belongs on it."""
+        search, answers = progress.stored.search, progress.answers
+        held_back = {each.stopped_at: each for each in answers if each.stopped_at}
+        rows = [row for each in answers for row in each.rows] + [(key, b"") for key in held_back]
+        page = _first_page(rows, search)
+        for key, _ in page:
+            if (answer := held_back.get(key)) is not None:
+                answers.remove(answer)
+                progress.missing[answer.first] = answer.last
+        if progress.missing:
+            progress.wants_whole_pages = True
+            self._due = progress.ask_at = 0.0
+            return
+        has_more = len(rows) > len(page) or any(each.has_more for each in answers)
+        cursor = self._cursors.encrypt(search, page[-1][0]) if has_more else None
+        self._finish(oid, {"items": [unpack(packed)["item"] for _, packed in page], "next": cursor})
 
     def _finish(self, oid: int, page: Message | None, error: Refusal | None = None) -> None:
         stored, router = self._running.pop(oid).stored, self._core.router
@@ -171,3 +185,20 @@ class Searches:
         router.execute(Return(stored.continuation, page, error, stored.caller.http, unchanged=True), crashes)
         router.deliver_local()
         self._core.turn.end_if_large()
+
+
+def _likely_share(limit: int, partitions: int) -> int:
+    """Return a number of a page's items that these partitions rarely exceed, if objects are spread evenly."""
+    expected = limit * partitions / PARTITIONS
+    return ceil(expected + 2 * sqrt(expected)) + 1
+
+
+def _first_page(rows: list[tuple[bytes, bytes]], search: Search) -> list[tuple[bytes, bytes]]:
+    page: list[tuple[bytes, bytes]] = []
+    size = 0
+    for key, packed in sorted(rows, reverse=search.selection.descending):
+        if is_full(len(page), size, search.limit):
+            break
+        page.append((key, packed))
+        size += len(packed)
+    return page

@@ -22,9 +22,11 @@ from connserver import (
     sensitive,
     transient,
 )
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.limits import SEARCH_TIMEOUT_S, SEARCHES_PER_USER
 from partition.features.host import NO_HOST
+from partition.features.search import responder
 from partition.loading.assembly import assemble
 from partition.messages.search_operations import SearchPartitions
 from partition.objects.memory import MemoryLimit
@@ -155,6 +157,42 @@ def test_one_group_with_all_matches_says_that_there_are_more(world, ann):
     for price in (20, 21):
         world.create("lot", price=price)
     assert pages(ann, limit=1, where={"price >=": 20}) == [[20], [21]]
+
+
+def market(partition_of_price):
+    """Return 160 lots in eight groups, and a client."""
+    world = TestWorld([game()], groups=8)
+    for price in range(160):
+        world.create("lot", near=partition_of_price(price) % 65_536 << 48, price=price)
+    return world, world.login("ann")
+
+
+def shows_for_a_page(world, client):
+    before = sum(group.dispatcher.runs for group in world._cluster.groups)
+    assert client.call("lots.find")["items"] == list(range(20))
+    return sum(group.dispatcher.runs for group in world._cluster.groups) - before - 1
+
+
+def test_groups_show_only_their_share_once_the_upgrade_is_finished():
+    world, ann = market(lambda price: price * 8_192)
+    assert shows_for_a_page(world, ann) == 8 * 7
+    world._cluster.set_level(FeatureLevel.UPDATES)
+    assert shows_for_a_page(world, ann) == 8 * 20
+
+
+@pytest.mark.parametrize("run", [7, 8, 19, 21, 160])
+def test_pages_are_whole_if_runs_of_prices_are_in_one_group(run):
+    _, ann = market(lambda price: price // run * 8_192)
+    expected = [list(range(first, first + 20)) for first in range(0, 160, 20)]
+    assert pages(ann) == expected
+    assert pages(ann, order_by="-price") == [page[::-1] for page in reversed(expected)]
+
+
+def test_only_a_cheap_scan_is_repeated(monkeypatch):
+    world, ann = market(lambda price: 0)
+    assert shows_for_a_page(world, ann) == 7 + 20
+    monkeypatch.setattr(responder, "CHEAP_SCAN_BATCHES", -1)
+    assert shows_for_a_page(world, ann) == 20
 
 
 def test_large_items_shorten_a_page_without_gaps(ann):
