@@ -91,7 +91,7 @@ def gems(play):
             play.come_or_go(play.players[number or 1], play.random.choice(("lobby", "lobby", match)))
     world.advance(5)
     connected = {player.user for player in play.players if player.connected}
-    assert play.only("lobby")["online"].keys() == play.members("lobby") & connected
+    assert set(play.only("lobby")["connected"]) == play.members("lobby") & connected
     assert oid not in world.all("match")
     assert [row["name"] for row in ann.call("best.top")["rows"] if row["score"] >= 100] == ["ann"]
 
