@@ -1,10 +1,13 @@
 """`Presence`: friend lists with online status.
 
-Each user's list is an object in the partition of the user object. A user who connects or disconnects notifies
-each friend with one call. Two users are friends only when each has added the other, so nobody can watch a
-user without consent.
+Each user's list is an object in the partition of the user object. Two users are friends only when each has
+added the other, so nobody can watch a user without consent.
 
 Until then, the list of the user who was added has a *request*, which grants nothing.
+
+Statuses are kept current only in the lists of users who are online. A user who disconnects notifies just
+those friends. One who connects holds a *roll call*: each friend is greeted, notes that if online, and answers
+with its own status. `friends.list` waits for those answers.
 
 Calls can fail and overtake each other. The sender of a status therefore compares it with the current one once
 it has arrived, and sends another if they differ.
@@ -22,6 +25,7 @@ from connserver.parts.mentions import Holder, LoginName, Mentions
 from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
 from connserver.plugin.context import Target
+from connserver.protocol.ids import format_oid, named_id
 
 MAX_FRIENDS: Final = 2000
 MAX_REQUESTS: Final = 100
@@ -29,6 +33,8 @@ MAX_NOTICES, NOTICES_S = 40, 600.0
 """Strangers can cause this many events in this time, so that they cannot push out a player's other events."""
 MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
+ROLL_CALL_WAIT_S: Final = 2.0
+"""After this time, `friends.list` begins no further wait for a roll call."""
 
 
 class AddedFriend(TypedDict):
@@ -42,6 +48,13 @@ class Friend(TypedDict):
 
     name: str
     online: bool | None
+
+
+Lists = dict[str, list[Friend]]
+
+
+def _user_id(name: str) -> str:
+    return format_oid(named_id("user", name))
 
 
 class Presence(Part):
@@ -61,7 +74,7 @@ class Presence(Part):
     and await an answer. `friends.add` accepts a request, and `friends.remove` declines it without telling its
     sender. The event `friends.requests_changed` has the sender's `name`, and whether it is now `pending`.
 
-    The stored kinds are `NAME-list`, `NAME-mentions` and `NAME-eraser`.
+    The stored kinds are `NAME-list`, `NAME-roll-call`, `NAME-mentions` and `NAME-eraser`.
     """
 
     @part.kind("list", index=["owner"], undo="skip")
@@ -95,9 +108,21 @@ class Presence(Part):
         def forget_player(self, ctx: Context, player: str) -> None:
             self.set_request(ctx, player, pending=False)
             if player in self.friend_names():
+                self.PART._stop_awaiting(ctx, self.owner, player)
                 self.friends = [friend for friend in self.friends if friend["name"] != player]
                 event = f"{self.PART.name}.changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=player, online=None, removed=True)
+
+    @part.kind("roll-call", index=["owner"], undo="skip")
+    class RollCall(Object):
+        """Exists while friends have yet to answer, and spares most answers a search of the list.
+
+        `awaited` has the status that the list shows, by user ID. A friend's own message removes the entry,
+        because it may be newer than the answer.
+        """
+
+        owner: str
+        awaited: dict[str, bool] = {}  # noqa: RUF012  # copied for each object
 
     def __init__(self, plugin: Plugin, name: str) -> None:
         self._mentions = Mentions(plugin, name)
@@ -152,17 +177,46 @@ class Presence(Part):
         return next((friend for friend in self._friends(ctx, me) if friend["name"] == name), None)
 
     def _drop(self, ctx: Context, me: Object, name: str) -> None:
+        self._stop_awaiting(ctx, me.named, name)
         friends = self._friends(ctx, me)
         friends[:] = [friend for friend in friends if friend["name"] != name]
 
     def _set_status(self, ctx: Context, me: Object, name: str, online: bool | None) -> None:
-        friend = self._find(ctx, me, name)
-        if friend is not None and friend["online"] is not online:
-            friend["online"] = online
-            ctx.tell(me, f"{self.name}.changed", name=name, online=online)
+        if (entry := self._find(ctx, me, name)) is not None:
+            self._update(ctx, me, entry, online)
+
+    def _update(self, ctx: Context, me: Object, entry: Friend, online: bool | None) -> None:
+        if entry["online"] is not online:
+            entry["online"] = online
+            ctx.tell(me, f"{self.name}.changed", name=entry["name"], online=online)
 
     @part.method("list")
-    def _list(self, ctx: Context, me: Object) -> dict[str, list[Friend]]:
+    def _list(self, ctx: Context, me: Object) -> Lists | Reply[Lists]:
+        if ctx.level >= FeatureLevel.RESTORES and not ctx._is_present(me):  # for example, over HTTP
+            self._call_roll(ctx, me, self._mutual_friends(ctx, me))
+        return self._list_when_current(ctx, me, ctx.now + ROLL_CALL_WAIT_S)
+
+    def _list_when_current(self, ctx: Context, me: Object, until: float) -> Lists | Reply[Lists]:
+        """Wait for a roll call by following its last greeting, since calls to one object keep their order."""
+        for user in reversed(list(self._awaited(ctx, me))):
+            if ctx._is_reachable(user):
+                return ctx.call(user, self._ping, then=self._continue_list, user=user, until=until)
+        return self._lists(ctx, me)
+
+    @part.internal("ping")
+    def _ping(self, ctx: Context, me: Object) -> None:
+        pass
+
+    @part.internal("continue-list")
+    def _continue_list(
+        self, ctx: Context, me: Object, result: Result, user: str, until: float
+    ) -> Lists | Reply[Lists]:
+        has_answer_failed = user in self._awaited(ctx, me)
+        if has_answer_failed or ctx.now >= until:
+            return self._lists(ctx, me)  # `friends.changed` will report the rest
+        return self._list_when_current(ctx, me, until)
+
+    def _lists(self, ctx: Context, me: Object) -> Lists:
         requests = [Friend(name=name, online=None) for name in self._requests(ctx, me)]
         return {"friends": self._friends(ctx, me), "requests": requests}
 
@@ -181,7 +235,7 @@ class Presence(Part):
             ctx.objects.user(name),
             self._receive_request,
             friend=me.named,
-            online=ctx.online(me),
+            online=ctx._is_present(me),
             then=self._finish_add,
             name=name,
         )
@@ -190,6 +244,7 @@ class Presence(Part):
     def _receive_request(self, ctx: Context, me: Object, friend: str, online: bool) -> AddedFriend:
         if self._is_blocked(ctx, me, friend):
             return {"online": None}  # like any request that is not returned, so the block stays private
+        self._stop_awaiting(ctx, me.named, friend)
         self._set_status(ctx, me, friend, online)
         if not self._find(ctx, me, friend):
             if ctx.level >= FeatureLevel.UPDATES:  # the previous release would not erase the sender's name
@@ -232,7 +287,7 @@ class Presence(Part):
         return False
 
     def _status_for(self, ctx: Context, me: Object, name: str) -> bool | None:
-        return ctx.online(me) if self._find(ctx, me, name) else None
+        return ctx._is_present(me) if self._find(ctx, me, name) else None
 
     @part.internal("send-status")
     def _send_current(self, ctx: Context, me: Object, name: str) -> None:
@@ -276,16 +331,108 @@ class Presence(Part):
             if online is None or self._is_blocked(ctx, me, friend):
                 return
             self._send_current(ctx, me, friend)  # changes are announced only to mutual friends
-        self._set_status(ctx, me, friend, online)
+        elif online and not entry["online"] and ctx.level >= FeatureLevel.RESTORES:
+            self._send_current(ctx, me, friend)  # a logout may have skipped this friend as offline
+        self._stop_awaiting(ctx, me.named, friend)
+        self._update(ctx, me, entry, online)
 
     @part.hook("moved", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
     def _announce_status(self, ctx: Context, me: Object) -> None:
-        online = ctx.online(me)
-        for name in [friend["name"] for friend in self._friends(ctx, me) if friend["online"] is not None]:
+        online = ctx._is_present(me)
+        friends = self._mutual_friends(ctx, me)
+        for name in list(friends):
             if self._is_blocked(ctx, me, name):  # by a guard that does not call `ON_BLOCK`
                 self._end_friendship(ctx, me, name)
-            else:
+                del friends[name]
+        if ctx.level < FeatureLevel.RESTORES:
+            for name in friends:
                 self._send_status(ctx, me, name, online)
+        elif online:
+            self._call_roll(ctx, me, friends)
+        else:
+            # A friend who has yet to answer may be online, and a temporary user is gone before the answer.
+            awaited = self._awaited(ctx, me)
+            for name, is_online in friends.items():
+                if is_online or (awaited and _user_id(name) in awaited):
+                    self._send_status(ctx, me, name, online)
+
+    def _mutual_friends(self, ctx: Context, me: Object) -> dict[str, bool]:
+        return {each["name"]: each["online"] for each in self._friends(ctx, me) if each["online"] is not None}
+
+    # --- roll calls ---
+
+    def _roll_call(self, ctx: Context, owner: str) -> RollCall | None:
+        return next(iter(ctx.objects.where(self.RollCall, owner=owner)), None)
+
+    def _awaited(self, ctx: Context, me: Object) -> dict[str, bool]:
+        roll_call = self._roll_call(ctx, me.named)
+        return roll_call.awaited if roll_call else {}
+
+    def _stop_awaiting(self, ctx: Context, owner: str, name: str) -> bool | None:
+        """Return the status in the list if this friend's answer was awaited."""
+        if (roll_call := self._roll_call(ctx, owner)) is None:
+            return None
+        listed = roll_call.awaited.pop(_user_id(name), None)
+        if not roll_call.awaited:
+            ctx.objects.delete(roll_call)
+        return listed
+
+    def _call_roll(self, ctx: Context, me: Object, friends: dict[str, bool]) -> None:
+        if not friends:
+            return
+        roll_call = self._roll_call(ctx, me.named) or ctx.objects.create(
+            self.RollCall, near=me, owner=me.named
+        )
+        roll_call.awaited.update({_user_id(name): listed for name, listed in friends.items()})
+        online = ctx._is_present(me)
+        for name in friends:
+            recipient = ctx.objects.user(name)
+            ctx.call(recipient, self._greet, then=self._on_greeted, friend=me.named, online=online, name=name)
+
+    @part.internal("greet")
+    def _greet(self, ctx: Context, me: Object, friend: str, online: bool) -> bool:
+        """Return whether this user is online for that friend. An offline user's list is not even read."""
+        if not ctx._is_present(me) or (entry := self._find(ctx, me, friend)) is None:
+            return False
+        if entry["online"] is None:
+            self._receive_status(ctx, me, friend, online)
+            return not self._is_blocked(ctx, me, friend)
+        self._stop_awaiting(ctx, me.named, friend)
+        self._update(ctx, me, entry, online)
+        return True
+
+    @part.internal("greeted")
+    def _on_greeted(self, ctx: Context, me: Object, result: Result, name: str, online: bool) -> None:
+        listed = self._stop_awaiting(ctx, me.named, name)
+        if result.error == "not_found":
+            self._on_status_sent(ctx, me, result, name, online)
+            return
+        if not result.ok:
+            resend_later(ctx, self._greet_again, name=name)
+            return
+        answer = bool(result["result"])
+        has_status_changed = answer and online != ctx._is_present(me)
+        if answer == listed and not has_status_changed:
+            return
+        entry = self._find(ctx, me, name)
+        if has_status_changed or (answer and entry is None):
+            self._send_current(ctx, me, name)  # the friend has noted an outdated greeting
+        if entry is None or entry["online"] in (None, answer):
+            return
+        if listed is None:
+            self._greet_again(
+                ctx, me, name
+            )  # another message has crossed this answer, and either may be newer
+        else:
+            self._update(ctx, me, entry, answer)
+
+    @part.internal("greet-again")
+    def _greet_again(self, ctx: Context, me: Object, name: str) -> None:
+        entry = self._find(ctx, me, name)
+        if entry is not None and entry["online"] is not None:
+            self._call_roll(ctx, me, {name: entry["online"]})
+
+    # --- privacy ---
 
     @part.hook("export", "on_export")
     def _export(self, ctx: Context, me: Object) -> dict[str, list[str]]:
@@ -296,6 +443,8 @@ class Presence(Part):
 
     @part.hook("clean", "on_delete")
     def _delete_list(self, ctx: Context, user: str, temporary: bool) -> None:
+        if (roll_call := self._roll_call(ctx, user)) is not None:
+            ctx.objects.delete(roll_call)
         if (friend_list := self._friend_list(ctx, user)) is not None:
             for friend in friend_list.friends:
                 if temporary and friend["online"] is None:  # no erasure will remove this request

@@ -409,6 +409,17 @@ class Context(ABC):
         """For built-in parts: the seconds after a Unix time in which players could not come."""
         return 0.0
 
+    def _is_present(self, user: Object) -> bool:
+        """For built-in parts: like `online`, but it changes only together with a presence hook.
+
+        A client whose gateway has crashed can resume before `on_lost` has run, and then gets no `on_back`.
+        """
+        return self.online(user)
+
+    def _is_reachable(self, target: Target) -> bool:
+        """For built-in parts: false if the group of this object seems to be down."""
+        return True
+
     def _is_private(self, room: Object) -> bool:
         """For built-in parts: whether a room of this partition is private."""
         return False

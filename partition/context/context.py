@@ -563,6 +563,12 @@ class RunContext(Context):
     def _stopped_s(self, since: float) -> float:
         return self._environment.stopped_s(since)
 
+    def _is_present(self, user: Object) -> bool:
+        return self._environment.people.is_present(user.oid)
+
+    def _is_reachable(self, target: Target) -> bool:
+        return self._environment.people.is_reachable(oid_of(target))
+
     def _is_private(self, room: Object) -> bool:
         return self._environment.people.is_private(room.named)
 

@@ -38,6 +38,12 @@ class People(Protocol):
     def is_online(self, user: int) -> bool:
         """Whether a client of this user is connected."""
 
+    def is_present(self, user: int) -> bool:
+        """Whether this user has a client that no hook has reported as gone."""
+
+    def is_reachable(self, user: int) -> bool:
+        """Whether a call of this user is likely to be answered soon."""
+
     def members(self, room: str) -> list[Member]:
         """The members of a room that has an object, in the order of their names."""
 
@@ -159,6 +165,14 @@ class Nobody:
     def roles(self, user: int) -> frozenset[str]:
         """Always empty."""
         return frozenset()
+
+    def is_present(self, user: int) -> bool:
+        """Always false."""
+        return False
+
+    def is_reachable(self, user: int) -> bool:
+        """Always false."""
+        return False
 
     def is_private(self, room: str) -> bool:
         """Always false."""

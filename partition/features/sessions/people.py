@@ -29,6 +29,8 @@ class People:
         self._sessions = core.sessions
         self._pauses = core.pauses
         self._drains = core.drains
+        self._router = core.router
+        self._outbox = core.outbox
         self._attendance = attendance
         self._request_address = ""
         self._request_claims: Message | None = None
@@ -37,6 +39,15 @@ class People:
         """Whether a client of a user of this group is connected."""
         sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
         return any(session.binding is not None and session is not leaving for session in sessions)
+
+    def is_present(self, user: int) -> bool:
+        """Whether a user of this group has a client that no hook has reported as gone."""
+        sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
+        return any(not (session.lost or session.bot or session is leaving) for session in sessions)
+
+    def is_reachable(self, user: int) -> bool:
+        """Whether a call of this user is likely to be answered soon."""
+        return self._router.is_local(user) or not self._outbox.is_unreachable(self._router.groups.of(user))
 
     def members(self, room: str) -> list[Member]:
         """The members of a room in the order of their names."""

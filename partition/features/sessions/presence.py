@@ -63,7 +63,7 @@ class Presence:
 
     def run_hook(self, hook: Hook, session: Session, guard: CrashGuard = NO_GUARD) -> None:
         """Run the callbacks of all plugins for a hook, on the session's user."""
-        self._sessions.leaving = session if hook == "on_leave" else None
+        self._sessions.leaving = session if hook in ("on_leave", "on_expire") else None
         for method in self._outcomes.plugins.hooks.get(hook, ()):
             key = key_of(hook, format_oid(session.oid), method.name, method.plugin, method.version)
             error = guarded(guard, key, method.name, method.plugin, method.version)

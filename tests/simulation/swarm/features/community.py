@@ -56,6 +56,12 @@ class Community(Feature):
         method = turn.pick(("contacts.add", "contacts.add", "contacts.remove", "blocks.add", "blocks.remove"))
         turn.player.ask(method, name=turn.pick(self.run.players).name)
 
+    @action(1)
+    def befriend(self, turn: Turn) -> None:
+        friend = turn.pick(self.run.players)
+        turn.player.ask("contacts.add", name=friend.name)
+        friend.ask("contacts.add", name=turn.player.name)
+
     @action(2)
     def rename(self, turn: Turn) -> None:
         turn.player.ask("profile.set", name=turn.pick(("Heron", "Otter", "Lynx")))
@@ -102,6 +108,7 @@ class Community(Feature):
         if not self.has_steps:
             return
         require(stored.tickets["lottery"], "a recurring job has not run")
+        self._check_contacts(stored)
         ended = self._read_board("season", previous=True)
         sums = ended + self._read_board("season")
         best = self._read_board("best")
@@ -114,6 +121,13 @@ class Community(Feature):
             for ticket in [f"prize.{place + 1}" for place in range(min(WINNERS, len(ended)))]:
                 is_undone = ticket in self.run.feature(Undo).tickets
                 require(stored.tickets[ticket] or is_undone, "a prize is not paid", ticket, ended)
+
+    def _check_contacts(self, stored: Stored) -> None:
+        online = {player.name for player in self.run.players if player.online}
+        for contacts in stored.all("contacts-list"):
+            for friend in contacts["friends"]:
+                if online >= {contacts["owner"], friend["name"]}:
+                    require(friend["online"] is not False, "a friend seems to be offline", contacts)
 
     def _read_board(self, board: str, **fields: Any) -> Counter[str]:
         rows = self.run.call(self.run.players[1], f"{board}.top", **fields)["rows"]

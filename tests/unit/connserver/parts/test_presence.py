@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import json
+from itertools import product
 from typing import Any
 
 import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import STALLED_LOAN_S
 from connserver.parts import Blocks, Presence, presence
 from partition.testing import TestWorld
 from partition.testing.client import Client
+from tests.support.late_handlers import catch_up, failing
 
 
 @pytest.fixture
@@ -104,6 +108,117 @@ def test_a_crash_leaves_both_friend_lists_consistent(world: TestWorld) -> None:
     for step in world.steps_of(lambda: bob.call("friends.add", name="ann")):
         assert (friends(ann), friends(bob)) == ({"bob": True}, {"ann": True}), step
     world.check()
+
+
+def befriended(world: TestWorld, *roles: str) -> tuple[Client, Client]:
+    """Return two friends in different groups. The first has these roles."""
+    ann = world.login("ann", list(roles))
+    bob = world.login(world.name_apart("user", "bob", ann))
+    assert ann.group != bob.group
+    ann.call("friends.add", name=bob.user)
+    bob.call("friends.add", name="ann")
+    changes(ann)
+    return ann, bob
+
+
+def test_the_list_of_an_offline_friend_is_corrected_only_on_return(world: TestWorld) -> None:
+    ann, bob = befriended(world)
+    world.drop(ann)
+    lists = world.all("friends-list")
+    for change in (world.drop, world.resume, world.drop):
+        change(bob)
+        assert world.all("friends-list") == lists
+    world.resume(ann)
+    assert changes(ann) == [(bob.user, False)]
+    assert not world.all("friends-roll-call")
+
+
+def test_the_first_list_after_a_login_waits_for_the_answers(world: TestWorld) -> None:
+    ann, bob = befriended(world)
+    ann.call("logout")
+    bob.call("logout")
+    with world.hold(bob.group):
+        reply = world.login("ann").start("friends.list")
+    assert reply()["friends"] == [{"name": bob.user, "online": False}]
+
+
+def test_a_list_over_http_is_current(world: TestWorld) -> None:
+    ann, bob = befriended(world)
+    ann.call("logout")
+    bob.call("logout")
+    answer = world.http("POST", "/call/friends.list", body={}, user="ann")
+    assert json.loads(answer.body)["friends"] == [{"name": bob.user, "online": False}]
+
+
+def test_a_list_does_not_wait_for_a_group_that_is_down_or_a_parked_answer(world: TestWorld) -> None:
+    _, bob = befriended(world)
+    with world.hold(bob.group):
+        ann = world.login("ann")
+        world.advance(STALLED_LOAN_S + 1)
+        assert friends(ann) == {bob.user: True}
+    with failing(world, "friends.greeted"):
+        assert friends(world.login("ann")) == {bob.user: True}
+
+
+def test_a_player_misses_nothing_between_a_gateways_death_and_its_report(world: TestWorld) -> None:
+    ann, bob = befriended(world)
+    world.drop(bob)
+    sessions = world._cluster.groups[ann.group].sessions
+    sessions.disconnect(*sessions.all())  # without a hook
+    world.resume(bob)
+    world.resume(ann)
+    assert (friends(ann), friends(bob)) == ({bob.user: True}, {"ann": True})
+
+
+def test_a_temporary_user_who_leaves_during_a_roll_call_goes_offline(world: TestWorld) -> None:
+    ann, bob = befriended(world, "guest")
+    world.drop(bob)
+    world.drop(ann)
+    world.resume(bob)
+    with world.hold(ann.group):
+        world.resume(ann)
+        ann.call("logout")
+    assert not friends(bob).get("ann")
+    assert not world.all("friends-roll-call")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["greet", "greeted", "note", "moved"])
+def test_statuses_converge_whatever_overtakes_a_failed_step(world: TestWorld, step: str) -> None:
+    ann, bob = pair = befriended(world)
+    online = {ann: True, bob: True}
+
+    def toggle(*clients: Client) -> None:
+        for client in clients:
+            (world.drop if online[client] else world.resume)(client)
+            online[client] = not online[client]
+
+    orders = [order for length in range(3) for order in product(pair, repeat=length)]
+    for during, afterwards in product(orders, orders):
+        toggle(*(client for client in pair if not online[client]))
+        with failing(world, f"friends.{step}"):
+            toggle(ann, ann, *during)
+        toggle(*afterwards)
+        catch_up(world)
+        for client, other in (pair, pair[::-1]):
+            assert not online[client] or friends(client) == {other.user: online[other]}
+        assert not world.all("friends-roll-call")
+
+
+def test_a_group_that_learns_late_of_a_finished_upgrade_still_gets_the_status(world: TestWorld) -> None:
+    ann, bob = befriended(world)
+    world.drop(ann)
+    world.drop(bob)
+    world._cluster.groups[ann.group].dispatcher.level = FeatureLevel.UPDATES
+    world.resume(ann)
+    assert friends(ann) == {bob.user: False}
+
+
+def test_offline_friends_are_told_during_an_upgrade(world: TestWorld) -> None:
+    world._cluster.set_level(FeatureLevel.UPDATES)
+    for client in befriended(world):
+        client.call("logout")
+    assert [each["friends"][0]["online"] for each in world.all("friends-list").values()] == [False, False]
 
 
 def requests(client: Client) -> list[str]:

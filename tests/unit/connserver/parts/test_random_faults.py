@@ -16,7 +16,7 @@ from connserver.testing import Client, TestWorld
 from tests.support.accounts import enter
 from tests.support.boards import kinds_that_mention
 from tests.unit.connserver.parts.accounts import mail_game
-from tests.unit.connserver.parts.every_part import BOARDS, DAY_S, new_world, rows
+from tests.unit.connserver.parts.every_part import BOARDS, DAY_S, friends, new_world, rows
 from tests.unit.connserver.parts.purchases import game as shop_game
 
 pytestmark = [pytest.mark.parametrize("seed", range(2)), pytest.mark.slow(after=1)]
@@ -106,6 +106,11 @@ def test_friends_agree(seed: int) -> None:
             player.call(random.choice(["friends.add"] * 3 + ["friends.remove"]), name=other.user)
 
     play(world, seed, act, steps=120)
+    for player in players:
+        if player.user not in offline:
+            assert all(online in (None, name not in offline) for name, online in friends(player).items())
+    for name in sorted(offline):  # the lists of those who are offline are outdated until they return
+        world.login(name).call("logout")
     seen = {
         (stored["owner"], friend["name"]): friend["online"]
         for stored in world.all("friends-list").values()
