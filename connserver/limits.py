@@ -216,6 +216,10 @@ NEARBY_BYTES = 2_048
 """The packed size of the fields of an entity that nearby players see."""
 GAME_STATE_BYTES = 16_384
 """The packed size of the values of a `GameState`."""
+GAME_STATE_EVENTS_PER_S = 10_000
+"""Events that the changes of one `GameState` send to all clients together. Faster changes are merged."""
+GAME_STATE_DELAY_S = 1.0
+"""How long a merged change of a `GameState` waits at most, however many clients there are."""
 WORLD_STATE_BYTES = 4_096
 """The packed size of the values of a `WorldState`."""
 TRACKED_ENTITIES = 32

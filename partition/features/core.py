@@ -100,7 +100,14 @@ class Core:
         self.outcomes.image_deleted.connect(partial(retire_name, objects, dispatcher))
         self.calls = Calls(objects, self.router, self.outcomes)
         self.timer_runs = TimerRuns(self.timers, self.calls, self.outcomes, self.router, turn)
-        self.states = States(number, objects, self.outbox, self.outcomes, self.router)
+        self.states = States(
+            number,
+            objects=objects,
+            outbox=self.outbox,
+            outcomes=self.outcomes,
+            router=self.router,
+            sessions=self.sessions,
+        )
         self.avatar_deletions = AvatarDeletions(objects, self.outcomes, self.calls, self.router)
         self.user_hooks = UserHooks(self.outcomes, self.calls, self.router)
 

@@ -18,17 +18,18 @@ from contextlib import suppress
 from math import inf
 from typing import Any, ClassVar, Final
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import PARTITIONS, object_id
-from connserver.protocol.model import Message, unpack_trusted
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import field, replace
-from connserver.protocol.shared_changes import difference
 from partition.declared.world_table import StateKind
 from partition.features.dispatcher import GroupOutcomes
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.state_events import StateEvents
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.handlers import policies
@@ -37,7 +38,7 @@ from partition.kernel.handlers.invocation import Invocation
 from partition.kernel.outbox import Outbox
 from partition.kernel.signals import Signal
 from partition.kernel.system_objects import StoredRecord, SystemObjects
-from partition.messages.callers import SYSTEM_CALLER
+from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.world_operations import ReplicateState, StateReplica, StateWanted
 from partition.objects.schema.kinds import Kind
 
@@ -59,27 +60,34 @@ class StoredStates(StoredRecord):
     """A group's replicas, by key.
 
     `published` has the packed fields that its clients have, by the name of the state. A new primary cannot
-    derive them from the replicas, because it may have other plugins.
+    derive them from the replicas, because it may have other plugins. Clients can have earlier fields of the
+    states in `merging`; see `state_events`.
     """
 
     KIND: ClassVar[str] = "cs.world.states"
 
     replicas: dict[str, StateReplica]
     published: dict[str, bytes] = field(default_factory=dict)
+    merging: list[str] = field(default_factory=list)
 
 
 class States:
     """The states of the game and of its worlds, as one group knows them."""
 
     def __init__(
-        self, group: int, objects: SystemObjects, outbox: Outbox, outcomes: GroupOutcomes, router: CallRouter
+        self,
+        group: int,
+        *,
+        objects: SystemObjects,
+        outbox: Outbox,
+        outcomes: GroupOutcomes,
+        router: CallRouter,
+        sessions: SessionRegistry,
     ) -> None:
         self.changed: Signal[[StateKind]] = Signal()
         """A replica has arrived. An outcome may be half applied, so listeners must not run handlers."""
-        self.publishing: Signal[[bytes]] = Signal()
-        """All connected clients need this event."""
-        self.full_states: dict[str, bytes] = {}
-        """The events for a client that logs in or resumes, by the name of the state."""
+        self.events = StateEvents(self._estimate_clients)
+        self._sessions = sessions
         self._group = group
         self._dispatcher = outcomes.dispatcher
         self._store = outcomes.dispatcher.store
@@ -102,10 +110,10 @@ class States:
         """Read the replicas, before a new primary or new plugins run any handler."""
         self._declared = {state.oid: state for state in self._dispatcher.plugins.all_states}
         self._stored = self._objects.get(self._oid, StoredStates) or StoredStates({})
-        self.full_states = {name: _full_state(name, data) for name, data in self._stored.published.items()}
+        self.events.load(self._stored.published)
         self._copies, self._overdue_at = {}, self._turn.now + STALLED_LOAN_S
         for state in self._declared.values():
-            self._outcomes.image_listeners[state.kind.name] = lambda image: self._on_change(image.oid)
+            self._outcomes.image_listeners[state.kind.name] = self._on_image
             replica = self._stored.replicas.get(_key(state))
             if replica is not None or state.world:
                 with suppress(PluginLoadError):
@@ -113,6 +121,8 @@ class States:
 
     def refresh(self) -> None:
         """Renew the replicas, because `cs-cluster recover` can roll back either side, and update clients."""
+        for name in self._stored.merging:  # which client has what was only in memory
+            self.events.send_full(name, self._stored.published[name])
         for oid, state in self._declared.items():
             if self._router.is_local(oid):
                 self._on_change(oid)
@@ -122,10 +132,11 @@ class States:
         for key, replica in list(self._stored.replicas.items()):
             if key.startswith(GAME_PREFIX) and replica.oid not in self._declared:
                 self._forget(replica)
+        self._flush(at_once=True)
 
     def _forget(self, replica: StateReplica) -> None:
         """Drop a removed state, whose replica would be outdated if the state returned."""
-        self._publish_fields(replica.key.removeprefix(GAME_PREFIX), {})
+        self._set_published(replica.key.removeprefix(GAME_PREFIX), {})
         if not self._router.is_local(replica.oid):  # the object's group continues from its version
             del self._stored.replicas[replica.key]
             self._objects.put(self._oid, self._stored)
@@ -148,27 +159,47 @@ class States:
 
     def _publish(self, state: StateKind) -> None:
         if not state.world and (fields := self.shared(state)) is not None:
-            self._publish_fields(state.name, fields)
+            self._set_published(state.name, fields)
 
-    def _publish_fields(self, name: str, fields: dict[str, Any]) -> None:
+    def _set_published(self, name: str, fields: dict[str, Any]) -> None:
+        """Note what clients are to have. The caller must flush the change, or store the record."""
         former, packed = self._stored.published.get(name), _pack(fields)
-        change = difference(unpack_trusted(former) if former else {}, unpack_trusted(packed))
-        if change:
-            self._stored.published[name] = packed
+        if packed == (former or _pack({})):
+            return
+        self._stored.published[name] = packed
+        if former is None:
+            self.events.send_full(name, packed)
             self._objects.put(self._oid, self._stored)
-            self.full_states[name] = _full_state(name, packed)
-            self.publishing.emit(_event(name, change) if former else self.full_states[name])
+        else:
+            self.events.add_change(name, former, packed)
+            if name not in self._stored.merging:
+                self._stored.merging.append(name)
+
+    def _flush(self, *, at_once: bool = False) -> None:
+        """Send clients the changes that are due."""
+        for name in list(self._stored.merging):
+            if at_once or self.events.due_at(name) - self._dispatcher.world_offset <= self._turn.now:
+                self.events.flush(name, self._turn.world_time)
+                self._stored.merging.remove(name)
+                self._objects.put(self._oid, self._stored)
+
+    def _estimate_clients(self) -> float:
+        first, last = self._router.groups.partitions(self._group)
+        return self._sessions.connected * PARTITIONS / (last - first + 1)
 
     # --- in the object's group ---
 
-    def _on_change(self, oid: int) -> None:
+    def _on_image(self, image: Image, caller: Caller) -> None:
+        self._on_change(image.oid, caller.session)
+
+    def _on_change(self, oid: int, author: int = 0) -> None:
         if oid in self._declared and oid in self._store:
-            self._on_wanted(_wanted(self._declared[oid], *ALL_PARTITIONS))
+            self._on_wanted(_wanted(self._declared[oid], *ALL_PARTITIONS), author)
         elif oid in self._declared:
             # Later, so that `on_start` has a time limit and a crash guard of its own.
             self._router.send_later(oid, _wanted(self._declared[oid], *ALL_PARTITIONS))
 
-    def _on_wanted(self, wanted: StateWanted) -> None:
+    def _on_wanted(self, wanted: StateWanted, author: int = 0) -> None:
         state, image = self._declared.get(wanted.oid), self._store.image(wanted.oid)
         schema, data = (image.schema, image.data) if image is not None and image.data else (0, b"")
         if state is not None and not data and self._start(state):
@@ -180,7 +211,7 @@ class States:
             # The time keeps it above the versions that a recovery of this group has undone.
             version = max(former.version + 1 if former else 0, int(self._turn.world_time * 1000))
             replica = StateReplica(key=key, oid=wanted.oid, version=version, schema=schema, data=data)
-            self._distribute(ReplicateState(replica, wanted.first, wanted.last))
+            self._distribute(ReplicateState(replica, wanted.first, wanted.last, author))
 
     def _start(self, state: StateKind) -> bool:
         """Create the object, and return whether that has succeeded."""
@@ -203,11 +234,16 @@ class States:
 
     def next_due(self) -> float:
         """Return when `run` is next needed, or infinity."""
-        return self._retry_at - self._dispatcher.world_offset if self._postponed else inf
+        due = self._retry_at if self._postponed else inf
+        for name in self._stored.merging:
+            due = min(due, self.events.due_at(name))
+        return due - self._dispatcher.world_offset
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Repeat what was postponed."""
-        if self._postponed and self.next_due() <= self._turn.now:
+        """Send merged changes, and repeat what was postponed."""
+        if self._stored.merging:
+            self._flush()
+        if self._postponed and self._retry_at - self._dispatcher.world_offset <= self._turn.now:
             postponed, self._postponed = self._postponed, {}
             for wanted in postponed:
                 self._router.send_later(wanted.oid, wanted)
@@ -217,7 +253,7 @@ class States:
     def _distribute(self, message: ReplicateState) -> None:
         replica, groups = message.replica, self._router.groups
         own = self._declared.get(replica.oid) if self._router.is_local(replica.oid) else None
-        self._keep(replica)
+        self._keep(replica, message.author)
         for group in groups:
             low, high = groups.partitions(group)
             first, last = max(low, message.first), min(high, message.last)
@@ -228,7 +264,7 @@ class States:
             else:
                 self._router.send(object_id(first, 0), replace(message, first=first, last=last))
 
-    def _keep(self, replica: StateReplica) -> None:
+    def _keep(self, replica: StateReplica, author: int) -> None:
         former, state = self._stored.replicas.get(replica.key), self._declared.get(replica.oid)
         # After a split, a direct message can overtake an earlier one that the former group passes on.
         if former is not None and former.version >= replica.version:
@@ -240,6 +276,10 @@ class States:
                 if former is not None:
                     return  # newer plugins have written it; this group asks again when it has them too
             self._publish(state)
+            # A primary of the previous release would take the merged changes as sent.
+            self._flush(at_once=self._dispatcher.level < FeatureLevel.RESTORES)
+            if state.name in self._stored.merging and self._sessions.get(author) is not None:
+                self.events.send_ahead(state.name, author)
             self.changed.emit(state)
             self._outcomes.executor.postponed.wake(state.oid)
         self._stored.replicas[replica.key] = replica
@@ -261,14 +301,6 @@ def _new_copy(state: StateKind, replica: StateReplica | None) -> Object:
         copy = state.kind.make(state.oid, state.name, {})
     copy.__class__ = state.read_only_class
     return copy
-
-
-def _event(name: str, change: Message) -> bytes:
-    return _pack({"msg": "session.state", "state": name, **change})
-
-
-def _full_state(name: str, packed: bytes) -> bytes:
-    return _event(name, {"set": unpack_trusted(packed), "all": True})
 
 
 def shared_fields(live: Object, kind: Kind) -> dict[str, Any]:

@@ -32,7 +32,7 @@ from partition.kernel.signals import Signal
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
-from partition.messages.callers import Caller
+from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.messages.pending_requests import PendingRequest, RequestSource, RequestType
 
 E = TypeVar("E", bound=CallEffect)
@@ -69,7 +69,7 @@ class Outcomes:
         self.dispatcher = executor.dispatcher
         self.replies = replies
         self._store = executor.dispatcher.store
-        self.image_listeners: dict[str, Callable[[Image], None]] = {}
+        self.image_listeners: dict[str, Callable[[Image, Caller], None]] = {}
         """By kind, what to call with each changed or deleted object."""
         self.deleted: Signal[[int]] = Signal()
         """A plugin or an operator has deleted the object with this ID."""
@@ -119,7 +119,7 @@ class Outcomes:
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         if outcome.images or outcome.effects or outcome.has_stored_cause or self._store.shared_changes:
-            self.apply_images(outcome)  # most inputs change only transient fields
+            self.apply_images(outcome, caller)  # most inputs change only transient fields
         for payer in outcome.payers:
             self.paid.emit(payer)
         if request is None:
@@ -142,7 +142,7 @@ class Outcomes:
             # The reply is stored, so the request will not run again after a crash.
             self._transients.save(outcome.partition)
 
-    def apply_images(self, outcome: Outcome) -> None:
+    def apply_images(self, outcome: Outcome, caller: Caller = SYSTEM_CALLER) -> None:
         """Add the changed objects to the turn, and publish their shared fields.
 
         If anything of the outcome is durable, the transient fields of its partition are saved with it.
@@ -150,7 +150,7 @@ class Outcomes:
         for image in outcome.images:
             self._turn.image(image)
             if image.kind in self.image_listeners:
-                self.image_listeners[image.kind](image)
+                self.image_listeners[image.kind](image, caller)
             if image.data is None:  # the object was deleted
                 self._transients.forget(image.oid)
                 self._discard_failed_work(image.oid)  # first, so that failed timers are listed

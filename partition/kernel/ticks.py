@@ -46,7 +46,7 @@ class Ticks:
         self.schedule(())
 
     def schedule(self, parts: Iterable[TimedWork], slow: Iterable[TimedWork] = ()) -> None:
-        """Set the tasks and their order. `slow` lists those that no request can make due within a second."""
+        """Set the tasks and their order. `slow` lists those that can wait a second after a request."""
         self._parts = list(parts)
         self._due_times = [part.next_due for part in self._parts]
         self._quick_due_times = [part.next_due for part in self._parts if part not in slow]

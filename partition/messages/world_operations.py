@@ -297,11 +297,12 @@ class StateWanted(Operation, tag="world.state.wanted"):
 
 
 class ReplicateState(Operation, tag="world.state"):
-    """A replica for the groups of the partitions `first` to `last`."""
+    """A replica for the groups of the partitions `first` to `last`. `author` is a session, or 0."""
 
     replica: StateReplica
     first: int
     last: int
+    author: int = 0
 
 
 class EntityMessage(Operation, tag="entity.message"):

@@ -53,7 +53,7 @@ class SessionRegistry:
         self.granted_roles: dict[int, frozenset[str]] = {}
         """The roles that operators gave to users; kept by `partition.features.sessions.auth.roles`."""
         self.leaving: Session | None = None
-        """The session whose `on_leave` hooks are running. It does not count as connected."""
+        """The session whose `on_leave` or `on_expire` hooks are running. It does not count as connected."""
         self._changed_views: dict[int, None] = {}
         """Sessions whose view has changed and is not stored yet, in the order of the changes."""
 
@@ -125,6 +125,11 @@ class SessionRegistry:
     def gateways(self) -> frozenset[int]:
         """The boots of the gateways that sessions are bound to."""
         return frozenset(gateway for gateway, _ in self._by_binding)
+
+    @property
+    def connected(self) -> int:
+        """The number of sessions that are bound to a connection."""
+        return len(self._by_binding)
 
     def get(self, oid: int) -> Session | None:
         """The session with this id."""

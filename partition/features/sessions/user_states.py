@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import groupby
+from operator import attrgetter
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
@@ -11,6 +13,7 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.dispatcher import Dispatcher
 from partition.features.sessions.session import Session
 from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.state_events import StateEvent
 from partition.features.states import States
 from partition.features.sync.room_states import shared_form
 from partition.kernel.turn import TurnBuilder
@@ -48,9 +51,13 @@ class UserStates:
         if difference:
             self._send(sessions, {"msg": "session.shared", **difference})
 
-    def broadcast(self, events: Iterable[bytes]) -> None:
-        """Send events to all connected clients."""
-        self._output(self._sessions.all(), events)
+    def broadcast(self, events: Iterable[StateEvent]) -> None:
+        """Send the events of game states to the connected clients that need them."""
+        for (oids, skipped), alike in groupby(events, attrgetter("sessions", "skipped")):
+            sessions = self._sessions.all() if oids is None else filter(None, map(self._sessions.get, oids))
+            if skipped:
+                sessions = [session for session in sessions if session.oid not in skipped]
+            self._output(sessions, [event.body for event in alike])
 
     def hold_changes(self, binding: Binding) -> None:
         """Send nothing to a connection until `send_own`, so that no change overtakes the full state."""
@@ -59,8 +66,8 @@ class UserStates:
     def send_own(self, session: Session) -> None:
         """Send the full state to a client that has logged in or resumed."""
         self._newcomer = None
-        if self._states.full_states:
-            self._output([session], self._states.full_states.values())
+        if full_states := self._states.events.welcome(session.oid):
+            self._output([session], full_states)
         if self._dispatcher.plugins.kind_of_user().shared:
             self._send_full_state(session.user, [session])
 

@@ -19,6 +19,7 @@ from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
+from partition.features.state_events import StateEvent
 from partition.features.sync.full_state import FullStates
 from partition.features.sync.room_states import RoomStates
 from partition.kernel.signals import Signal
@@ -71,7 +72,7 @@ class SharedState:
         """What has changed since the last output, by object."""
         self._newcomers: list[_Newcomer] = []
         """The newcomers since the last output."""
-        self._broadcasts: list[bytes] = []
+        self._broadcasts: list[StateEvent] = []
         """The changes of the game's states since the last output."""
         self._outdated: dict[int, None] = {}
         """The objects of rooms and users whose clients still have the state that older plugins shared."""
@@ -91,10 +92,10 @@ class SharedState:
             if watched:
                 self.watched_changed.emit(sorted(watched))
 
-    def broadcast(self, event: bytes) -> None:
-        """Buffer an event for all connected clients."""
+    def broadcast(self, event: StateEvent) -> None:
+        """Buffer an event of a game state."""
         self._broadcasts.append(event)
-        self._turn.postpone(self._send_all, len(event))
+        self._turn.postpone(self._send_all, len(event.body))
 
     def send_initial_state(
         self,

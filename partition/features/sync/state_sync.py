@@ -27,7 +27,7 @@ class StateSync:
         self.shared = SharedState(
             outcomes, self.room_states, self.user_states, self.initial_state_rates, turn
         )
-        core.states.publishing.connect(self.shared.broadcast)
+        core.states.events.sending.connect(self.shared.broadcast)
         self.tick_updates = TickUpdates(self.room_states, turn)
         self.publishing = Publishing(
             self.room_values,

@@ -95,7 +95,7 @@ class Instances:
         self.expiring = {}
         for world in self._dispatcher.plugins.worlds.values():
             for state in world.instances.values():
-                self._outcomes.image_listeners[state.kind.name] = self._on_state
+                self._outcomes.image_listeners[state.kind.name] = lambda image, _: self._on_state(image)
         self._scans.start("instances", self._visit_all())
 
     def _visit_all(self) -> Scan:

@@ -68,7 +68,9 @@ class Terrains:
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
         worlds = self._dispatcher.plugins.worlds.values()
         kinds = [chunk_kind(world.name) for world in worlds if world.declared.editable]
-        self._core.outcomes.image_listeners |= dict.fromkeys(kinds, self.replicas.on_stored)
+        self._core.outcomes.image_listeners |= dict.fromkeys(
+            kinds, lambda image, _: self.replicas.on_stored(image)
+        )
 
     @property
     def has_work(self) -> bool:

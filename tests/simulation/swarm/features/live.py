@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from connserver.admin import objects
 from connserver.admin.plugins import plugin_secrets
+from partition.features import state_events
+from tests.simulation.swarm.cluster.environment import Patch
 from tests.simulation.swarm.failures import require
 from tests.simulation.swarm.feature import Feature, Turn, action
 from tests.simulation.swarm.stored import Stored
@@ -12,6 +14,9 @@ STATE = "live:live"
 
 
 class Live(Feature):
+    def patches(self) -> list[Patch]:
+        return [(state_events, "GAME_STATE_EVENTS_PER_S", 20), (state_events, "BURST_S", 0.0)]
+
     @action(6)
     def bet(self, turn: Turn) -> None:
         turn.send("live.bet")

@@ -9,9 +9,10 @@ import pytest
 from connserver import GameState, Object, Plugin, shared, transient
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError
-from connserver.limits import GAME_STATE_BYTES, STALLED_LOAN_S
+from connserver.limits import GAME_STATE_BYTES, GAME_STATE_DELAY_S, STALLED_LOAN_S
 from connserver.testing import TestWorld
 from connserver.world import Avatar, TileMap, World, WorldState
+from partition.features import state_events
 from partition.features.states import RETRY_S
 from partition.loading.assembly import assemble
 from partition.versions.dry_load import needed_features
@@ -170,6 +171,86 @@ def test_a_change_costs_the_same_with_offline_players(monkeypatch):
     for number in range(100):
         world.drop(world.login(f"offline{number}"))
     assert cost() == (images, outputs)
+
+
+@pytest.fixture
+def crowded(monkeypatch):
+    """A game with so many clients that its next changes are merged. Its news are long enough for splices."""
+    monkeypatch.setattr(state_events, "GAME_STATE_EVENTS_PER_S", 1)
+    plugin = shop()
+
+    @plugin.state("doors")
+    class Doors(GameState):
+        is_open: bool = shared(True)
+
+    world, clients = play(plugin)
+    for price in (1, 2, 3):
+        world.put(LIVE, price=price, news=[f"old news {number}" for number in range(20)])
+    assert prices(clients) == {3}
+    for client in clients:
+        client.events()
+    return world, clients
+
+
+def are_current(world, clients):
+    shared_fields = {name: world.fields(LIVE)[name] for name in ("price", "news")}
+    return all(client.game_state("live") == shared_fields for client in clients)
+
+
+def test_frequent_changes_are_merged_for_clients_but_not_for_handlers(crowded):
+    world, clients = crowded
+    for price in range(4, 20):
+        world.put(LIVE, price=price)
+        assert clients[0].call("shop.price")["result"] == price
+    world.advance(GAME_STATE_DELAY_S)
+    for client in clients:
+        assert client.events() == [{"msg": "session.state", "state": "live", "set": {"price": 19}}]
+
+
+def test_a_busy_state_does_not_delay_another(crowded):
+    world, clients = crowded
+    world.put(LIVE, price=4)
+    world.put("doors:doors", is_open=False)
+    assert not any(client.game_state("doors")["is_open"] for client in clients)
+
+
+@pytest.mark.parametrize("name", ["shop.announce", "shop.borrow"])
+@pytest.mark.parametrize("is_reverted", [False, True])
+def test_authors_and_newcomers_see_a_merged_change_at_once(crowded, name, is_reverted):
+    world, clients = crowded
+    news = world.fields(LIVE)["news"]
+    for author in (clients[0], clients[-1]):
+        author.call(name, text="sale")
+        assert are_current(world, [author])
+    newcomer = world.login("ann")
+    assert are_current(world, [newcomer]) and not clients[1].events()
+    if is_reverted:
+        world.put(LIVE, news=news)
+    world.advance(GAME_STATE_DELAY_S)
+    assert are_current(world, [*clients, newcomer])
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("event", ["failover", "split", "reload"])
+def test_merged_changes_survive(crowded, event):
+    world, clients = crowded
+    clients[0].call("shop.announce", text="sale")
+    if event == "failover":
+        world._cluster._crash(clients[0].group, [])
+    elif event == "split":
+        world._cluster.split(clients[0].group)
+    else:
+        switch(world, shop(), 0, 1)
+    world.advance(GAME_STATE_DELAY_S)
+    assert are_current(world, clients)
+    world.check()
+
+
+def test_nothing_is_merged_during_an_upgrade(crowded):
+    world, clients = crowded
+    world._cluster.set_level(FeatureLevel.UPDATES)
+    world.put(LIVE, price=4)
+    assert are_current(world, clients)
 
 
 @pytest.mark.filterwarnings("ignore")
