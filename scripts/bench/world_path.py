@@ -1,6 +1,6 @@
 """Compares what the workers of several source trees spend on the game of scripts/bench/world.
 
-    .venv/bin/python scripts/bench/world_path.py [--small] [--build] [--profile] [--costs] TREE...
+    .venv/bin/python scripts/bench/world_path.py [--small] [--build] [--profile] [--costs|--overload] TREE...
 
 Each tree plays in a process of its own, with a simulated clock, so it does all its work however slow it is.
 They take turns at every tick, and their ratio therefore holds even on a busy machine. Figures are per
@@ -10,6 +10,9 @@ each, without their event loops. Trees with the same digest have sent the same f
 With `--costs`, variants of the game take turns instead. A player's cost is that of the second half of the
 players, with their fights. A monster's is what monsters add for the first half. A border's is what four
 groups cost more than one, which includes the calls to players' homes in other groups.
+
+With `--overload`, the primaries get only a part of the CPU time that those of the first tree need, and the
+table compares the work that they still do. Equal CPU times say nothing there.
 """
 
 from __future__ import annotations
@@ -23,12 +26,16 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from itertools import product
+from math import nan
 from pathlib import Path
 from types import FrameType
 
 STAGES = {"inputs": 1, "ticks": 1, "commits": 1, "peers": 1, "backup": 2}
 TICKS_PER_S = 10
 SAMPLE_S = 0.001
+CPU_SHARES = (0.9, 0.8, 0.7)
+WORK = {"frames": "Frames", "thoughts": "Thoughts", "acknowledged": "Inputs"}
 
 
 class Profile:
@@ -62,14 +69,17 @@ class Profile:
 def play(options: argparse.Namespace, folder: Path) -> None:
     """Play one tick for each line of input, and finally print the totals."""
     from realm.offline import STEP_S, OfflineWorld
+    from realm.overloaded import OverloadedWorld
 
     scale = 2 if options.small else 1
-    world = OfflineWorld(
+    world = (OverloadedWorld if options.cores else OfflineWorld)(
         folder, 512 // scale, options.players // scale**2, options.groups, options.monsters, options.build
     )
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)  # as in a worker
-    for _ in range(round(options.warm_up / STEP_S)):
+    for step in range(round(options.warm_up / STEP_S)):
+        if isinstance(world, OverloadedWorld) and step * STEP_S >= options.warm_up / 2:  # all have joined
+            world.cores = options.cores
         world.step()
     world.totals.clear()
     profile = Profile() if options.profile else None
@@ -137,6 +147,21 @@ def print_costs(tree: Path, options: argparse.Namespace) -> None:
         print(f"| {name} | {sum(added.values()):.1f} | {backup:.1f} |")
 
 
+def compare_overloaded(options: argparse.Namespace) -> None:
+    """Run each tree with several shares of the CPU time that it needs, and print the work per second."""
+    ((unlimited, _, _),) = take_turns([(options.trees[0], "--cores inf")], options.seconds)
+    needed = sum(unlimited[stage] for stage in STAGES if stage != "backup") / 1000
+    variants = list(product(CPU_SHARES, options.trees))
+    results = take_turns([(tree, f"--cores {share * needed}") for share, tree in variants], options.seconds)
+    print(f"| CPU time | Tree | {' | '.join(WORK.values())} |\n{'|---' * (2 + len(WORK))}|")
+    print(f"| Unlimited | {options.trees[0]} | {' | '.join(f'{unlimited[name]:.0f}' for name in WORK)} |")
+    first_at: dict[float, Counter[str]] = {}
+    for (share, tree), (totals, _, _) in zip(variants, results, strict=True):
+        first = first_at.setdefault(share, totals)
+        cells = [f"{totals[name]:.0f} ({totals[name] / (first[name] or nan):.2f} ×)" for name in WORK]
+        print(f"| {share:.0%} | {tree} | {' | '.join(cells)} |")
+
+
 def main() -> None:
     """Compare the trees, or play on one of them."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
@@ -149,6 +174,8 @@ def main() -> None:
     parser.add_argument("--warm-up", type=float, default=5.0, metavar="SECONDS")
     parser.add_argument("--profile", action="store_true", help="print where the time goes")
     parser.add_argument("--costs", action="store_true", help="print what players, monsters and borders cost")
+    parser.add_argument("--overload", action="store_true", help="compare the work done with too little CPU")
+    parser.add_argument("--cores", type=float, help=argparse.SUPPRESS)
     parser.add_argument("--no-monsters", dest="monsters", action="store_false", help=argparse.SUPPRESS)
     parser.add_argument("--play", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -159,6 +186,8 @@ def main() -> None:
         if options.costs:
             for tree in options.trees:
                 print_costs(tree, options)
+        elif options.overload:
+            compare_overloaded(options)
         else:
             compare(options)
         return

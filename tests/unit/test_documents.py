@@ -41,11 +41,13 @@ def test_the_readme_quotes_the_present_figures() -> None:
     cores = cells["`room.input` with the JavaScript library"][0].split()[0]
     (times_colyseus,) = re.findall(r"ratio varies from ([\d.]+ to [\d.]+\d)", page)
     write_ms = cells["200 clients, 1,000 writes/s"][1].split("; ")[1].split()[0]
+    (slow_write,) = [row[1] for name, row in cells.items() if name.startswith("[A replicated write]")]
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
         f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
         f"carries 1,000 players on {cells['1,000'][0]} cores",
         f"acknowledged in {write_ms} ms (median)",
+        f"or {slow_write} on the slow machine",
         f"resumes {cells['1,000'][-2]} after a worker is killed",
         f"guests take {cells['Memory'][0].split(',')[0]}",
     ):

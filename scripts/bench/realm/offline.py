@@ -75,20 +75,29 @@ class Replicas:
     """A group's primary, with its crash guards, and one of its backups."""
 
     def __init__(
-        self, number: int, groups: Groups, plugins: PluginTable, folder: Path, clock: Callable[[], float]
+        self,
+        number: int,
+        groups: Groups,
+        plugins: PluginTable,
+        folder: Path,
+        clock: Callable[[], float],
+        *,
+        has_time_slices: bool = False,
     ) -> None:
         store, page, secrets = Store(), ActivityWriter(folder / f"page{number}"), Random(number)
-        host, observer = {}, {}
+        stopwatch = clock if has_time_slices else lambda: 0.0
+        host = {}
+        options: dict[str, Any] = {"clock": clock} if has_time_slices else {}
         if NO_HOST is not None:
             quarantine = Quarantine(lambda: group, page, Suspects(store), str, clock())
-            host = {"host": replace(NO_HOST, crash_guard=quarantine, stopwatch=lambda: 0.0)}
-            observer = {"observer": Observer(hang_guard=quarantine)}
+            host = {"host": replace(NO_HOST, crash_guard=quarantine, stopwatch=stopwatch)}
+            options["observer"] = Observer(hang_guard=quarantine)
         group = self.group = Group(
             group=number,
             groups=groups,
             store=store,
             dispatcher=Dispatcher(
-                store, plugins, random=Random(number), on_incident=lambda _, t: sys.exit(t), **observer
+                store, plugins, random=Random(number), on_incident=lambda _, t: sys.exit(t), **options
             ),
             resume_window_s=120,
             secret=lambda: secrets.randbytes(16).hex(),
@@ -99,7 +108,7 @@ class Replicas:
         group.load()
         if NO_HOST is None:
             quarantine = Quarantine(group, page, Suspects(store), str)
-        self.intake = Intake(group, page, quarantine, Deadline(9, bool), clock, stopwatch=lambda: 0.0)
+        self.intake = Intake(group, page, quarantine, Deadline(9, bool), clock, stopwatch=stopwatch)
         group.input_runs.budgets.charge = lambda *_: None  # or a busy machine would drop inputs
         for gateway in GATEWAYS:
             group.gateway_connected(gateway)
@@ -142,6 +151,8 @@ class Client:
 class OfflineWorld:
     """`totals` has the milliseconds of CPU time of each stage, and counts of the work done."""
 
+    HAS_TIME_SLICES = False
+
     def __init__(
         self,
         folder: Path,
@@ -164,7 +175,10 @@ class OfflineWorld:
         self._random = Random(1)
         self._clients: list[Client] = []
         self._queued: defaultdict[tuple[int, int], list[tuple[int, int, int, bytes]]] = defaultdict(list)
-        self.replicas = [Replicas(each, self._groups, plugins, folder, self.now) for each in range(groups)]
+        self.replicas = [
+            Replicas(each, self._groups, plugins, folder, self.now, has_time_slices=self.HAS_TIME_SLICES)
+            for each in range(groups)
+        ]
 
     def now(self) -> float:
         """Return the simulated Unix time."""
@@ -180,6 +194,12 @@ class OfflineWorld:
             if client.zone:
                 self._act(client)
         self.totals["handlers"] -= sum(each.group.dispatcher.runs for each in self.replicas)
+        self._work()
+        self.totals["handlers"] += sum(each.group.dispatcher.runs for each in self.replicas)
+        self.totals["thoughts"] += self._game.in_this_worker.pop("think_calls", 0)
+
+    def _work(self) -> None:
+        """Run the workers for one step."""
         for group, gateway in sorted(self._queued):
             rows = sorted(self._queued.pop((group, gateway)), key=lambda row: row[0])
             requests = Requests(0, 0, 0, *map(list, zip(*rows, strict=True)))
@@ -189,8 +209,6 @@ class OfflineWorld:
             self.timed("ticks", each.intake.tick)
         while sum(map(self._commit, self.replicas)):
             pass
-        self.totals["handlers"] += sum(each.group.dispatcher.runs for each in self.replicas)
-        self.totals["thoughts"] += self._game.in_this_worker.pop("think_calls", 0)
 
     def timed(self, stage: str, work: Callable[..., T], *arguments: Any) -> T:
         """Run a worker's code."""
@@ -276,6 +294,7 @@ class OfflineWorld:
             return
         while client.pending and client.pending[0][0] <= frame.ack:
             client.pending.popleft()
+            self.totals["acknowledged"] += 1
         if frame.all:
             client.zone, client.epoch = frame.room, frame.epoch
             client.group = self._groups.of(named_id("room", frame.room))

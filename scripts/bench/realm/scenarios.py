@@ -127,6 +127,7 @@ class Scenarios:
             "Inputs acknowledged per player and second": recording.acknowledged / took / len(frames),
             "Frames per player and second, mean": sum(frames) / len(frames),
             "Frames per player and second, least": min(frames),
+            "Frames per second and core": sum(frames) * took / sum(used[kind] for kind in KINDS),
             "kB per player and second, mean": sum(sizes) / len(sizes),
             "kB per player and second, most": max(sizes),
             "Gold looted per second": used["gold"] / took,
