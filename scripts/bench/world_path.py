@@ -12,7 +12,8 @@ players, with their fights. A monster's is what monsters add for the first half.
 groups cost more than one, which includes the calls to players' homes in other groups.
 
 With `--overload`, the primaries get only a part of the CPU time that those of the first tree need, and the
-table compares the work that they still do. Equal CPU times say nothing there.
+table compares the work that they still do. Equal CPU times say nothing there. One tree's frames can differ by
+a tenth between runs, and its thoughts by much more.
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ class Workers:
         intake = replicas.intake
         if intake.queue.windows.in_flight:
             intake.queue.unblock()
-        if has_queued := bool(intake.queue.ready):
+        if has_queued := replicas.has_queued:
             self._timed(group, intake.run_queued, bool)
         if replicas.group.scheduler.ticks.next_due() <= self._now:
             self._timed(group, intake.tick)

@@ -117,6 +117,11 @@ class Replicas:
         self.op = 0
         self._encoder, self._archive = EntryEncoder(), Archive()
 
+    @property
+    def has_queued(self) -> bool:
+        """Whether requests wait for `run_queued`. Trees up to 0.7.0 lack `has_work`."""
+        return bool(getattr(self.intake.queue, "has_work", self.intake.queue.ready))
+
     def forget_images(self) -> None:
         """Log each object's next image whole, because a benchmark has replaced images in the stores."""
         self._encoder = EntryEncoder()

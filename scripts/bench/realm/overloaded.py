@@ -43,7 +43,7 @@ class OverloadedWorld(OfflineWorld):
         end = super().now() + STEP_S
         while self.now() < end:
             for each in self.replicas:
-                if each.intake.queue.ready:
+                if each.has_queued:
                     self.timed("inputs", each.intake.run_queued, bool)
             super()._work()
             due = min(each.group.scheduler.ticks.next_due() for each in self.replicas)
