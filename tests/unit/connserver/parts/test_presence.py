@@ -124,10 +124,10 @@ def befriended(world: TestWorld, *roles: str) -> tuple[Client, Client]:
 def test_the_list_of_an_offline_friend_is_corrected_only_on_return(world: TestWorld) -> None:
     ann, bob = befriended(world)
     world.drop(ann)
-    lists = world.all("friends-list")
+    lists = repr(world.all("friends-list"))
     for change in (world.drop, world.resume, world.drop):
         change(bob)
-        assert world.all("friends-list") == lists
+        assert repr(world.all("friends-list")) == lists
     world.resume(ann)
     assert changes(ann) == [(bob.user, False)]
     assert not world.all("friends-roll-call")
