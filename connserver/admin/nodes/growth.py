@@ -87,7 +87,7 @@ def grow_groups(
     """Split the largest groups until there are `count`, by default as many as suit the machines."""
     plan = plan_growth(admin, count, progress)
     approve(plan)
-    splits = []
+    splits: list[Split] = []
     try:
         for new, source in enumerate(plan.sources, plan.before):
             progress.say(f"Split {len(splits) + 1} of {len(plan.sources)}: group {source}")
