@@ -14,7 +14,16 @@ from gossip.alerts.registry import SEVERITIES
 from tests.support import shared
 
 QUICK_SUITE = frozenset(
-    {"disk-filling", "history-short", "group-moving", "operation-blocked", "sql-stale", "storage-behind"}
+    {
+        "disk-filling",
+        "gateway-busy",
+        "group-busy",
+        "history-short",
+        "group-moving",
+        "operation-blocked",
+        "sql-stale",
+        "storage-behind",
+    }
 )
 """Alerts that the quick suite raises, on simulated nodes. The slow suite raises all others."""
 
