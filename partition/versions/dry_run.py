@@ -29,7 +29,7 @@ LOAD_TIMEOUT_S = PLUGIN_CHECK_S * system.IMPORT_TIME_FACTOR
 MAX_STDERR_BYTES: Final = 600
 """How much of a crashed process's standard error a message quotes."""
 MEMORY_ERRORS: Final = re.compile(
-    r"memory|alloc|failed to map|new thread|SIGSEGV|access violation|SystemError", re.IGNORECASE
+    r"memory|alloc|failed to map|cannot map|new thread|SIGSEGV|access violation|SystemError", re.IGNORECASE
 )
 """The ways in which Python, the dynamic linker and C libraries fail when an allocation is refused."""
 
