@@ -222,15 +222,18 @@ class BaseDispatcher(ABC):
                 context.participant.close()
             if has_client:
                 self._hang_guard.leave_callback()
-            elapsed_s = self.clock() - context.started
-            if invocation.batch is not None:
-                invocation.batch.last_s = elapsed_s
-            self.times[context.method.name].observe(elapsed_s)
-            if self.seconds_by_object is not None and me is not None:
-                # In a batch, `elapsed_s` is only that of the last step.
-                self.seconds_by_object[me] += context.started - began + elapsed_s
-            if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
-                self._on_slow(context.method, elapsed_s * 1000)
+            self._record_time(invocation, context, began)
+
+    def _record_time(self, invocation: Invocation, context: HandlerContext, began: float) -> None:
+        ended = self.clock()
+        elapsed_s = ended - context.started  # in a batch, only that of the last step
+        if invocation.batch is not None:
+            invocation.batch.last_s = elapsed_s
+        self.times[context.method.name].observe(elapsed_s)
+        if self.seconds_by_object is not None and invocation.me is not None:
+            self.seconds_by_object[invocation.me] += ended - began
+        if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
+            self._on_slow(context.method, elapsed_s * 1000)
 
     def _admit(self, invocation: Invocation) -> Outcome | None:
         """Convert the arguments, or return why the handler cannot begin."""

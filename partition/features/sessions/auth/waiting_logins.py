@@ -96,7 +96,16 @@ class WaitingLogins:
         """Hold a request, and start the work that it waits for."""
         now, work, is_http = self._core.turn.now, must_wait.work, kind == RequestKind.HTTP
         requests = {sequence: (kind, body)}
-        wait = _WorkWait(binding, now + LOGIN_WAIT_S, requests, None, None, must_wait.login, work, is_http)
+        wait = _WorkWait(
+            binding=binding,
+            deadline=now + LOGIN_WAIT_S,
+            requests=requests,
+            finished=None,
+            waited=None,
+            login=must_wait.login,
+            work=work,
+            is_http=is_http,
+        )
         self.waits[binding] = self._timed[binding] = wait
         if not self._core.ticks.crash_guard.allows(_crash_key(binding), "login", "", ""):
             self._refuse(wait, ClientError("quarantined", "this connection's requests have crashed workers"))

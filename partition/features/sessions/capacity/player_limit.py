@@ -168,7 +168,9 @@ class PlayerLimit:
             self._slots = max(0, share_of(self.limit, core.router.groups, core.number) - players)
         self._reported_at = now
         self._used_since_report = 0
-        report = SlotReport(core.number, now, players, self._slots, self.line.sample())
+        report = SlotReport(
+            group=core.number, sent_at=now, players=players, slots=self._slots, line=self.line.sample()
+        )
         core.router.send_volatile(object_id(0, 0), report)
 
     def _on_report(self, report: SlotReport) -> None:

@@ -47,7 +47,7 @@ class Game(Shards):
     def arrive(self, user="", line=True, **fields):
         client = next(self._connections)
         user = user or f"u{client}"
-        self.now += 0.001
+        self.now += 0.0001
         self.home[client] = self.ranges.of(named_id("user", user))
         self.sequences[client] = 1
         self.logins[client] = {"user": user, "message": {}, "line": line, "arrived": self.now, **fields}
