@@ -141,7 +141,7 @@ class RequestQueue:
         elif row[2] == _GONE and self._is_abandoned(binding):
             self._logins.abandon(binding, self._stopwatch())
             self._discard(binding)
-            return False
+            return self.offer(row, resent, is_busy=is_busy)
         rows.append((row, resent))
         self._size += _size_of(row)
         return True

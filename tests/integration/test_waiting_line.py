@@ -28,7 +28,7 @@ async def wait_in_line(cluster):
 
     async def whole_line():
         expected = {"limit": 1, "players": 1, "waiting": 4}
-        await until("all groups", cluster.serves)
+        await until("all groups", cluster.in_full)
         await until("the whole line", lambda: cluster.ask("user", "limit") == expected)
 
     player = await Client(*addresses, user="ann").open(60)

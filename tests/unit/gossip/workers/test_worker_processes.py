@@ -173,7 +173,7 @@ def test_rows_that_would_make_the_record_too_large_are_left_out(node: Node) -> N
 
 
 def test_every_field_of_a_report_reaches_the_record() -> None:
-    samples = {bool: True, int: 7, str: "x", list: [{"name": "x"}]}
+    samples = {bool: True, int: 7, type(None): 7, str: "x", list: [{"name": "x"}]}
     defaults = asdict(WorkerReport(0, 0, 0, "", ""))
     del defaults["group"], defaults["is_loading"], defaults["clock"], defaults["snapshot_op"]
     values = {name: samples[type(default)] for name, default in defaults.items()}
