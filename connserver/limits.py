@@ -372,6 +372,8 @@ LOGIN_WAIT_S = 5
 """How long a login can wait for background functions."""
 LINE_LOGINS = 50_000
 """Logins in the waiting line of one partition group. Further ones are refused with `full`."""
+LINE_LOGINS_PER_USER = 4
+"""Logins of one user in the waiting line. Some may be from connections that have died unnoticed."""
 LINE_LOGIN_BYTES = 8_192
 """Size of a login, with its claims, that can stay in the waiting line for any time."""
 LINE_HOLD_S = 5

@@ -80,6 +80,7 @@ def _print_growth_plan(plan: GrowthPlan, say: Callable[[str], None]) -> None:
     suited = f"; the machines' CPU cores suit {plan.suggested}" if plan.suggested else ""
     if not plan.sources:
         say(f"Nothing to split: the cluster already has {counted(plan.before, 'group')}{suited}.")
+        say("Primaries that are not on their preferred nodes move there.")
         return
     say(f"From {plan.before} to {plan.after} groups, in {counted(len(plan.sources), 'split')}{suited}.")
     for machine in plan.machines:

@@ -136,6 +136,7 @@ class ConnectionMachine:
     __slots__ = (
         "_final_close",
         "_greeting",
+        "_has_login_waited",
         "_has_sent_close",
         "_is_in_line",
         "_login_served_at",
@@ -179,6 +180,7 @@ class ConnectionMachine:
         self._may_resume = False
         self._refused_logins = 0
         self._greeting = NO_GREETING
+        self._has_login_waited = False
         self._is_in_line = False
         self._login_served_at = -inf
 
@@ -415,6 +417,10 @@ class ConnectionMachine:
                     self._final_close = CloseConnection(code, received.reason, send_goodbye=False)
                 head = self._head_of_unfinished(received.data)
                 return self._refuse(head, ClientError(received.error, received.reason), True)
+            case Close(by_client=True) if self._gives_up_login:
+                self._close(CloseConnection(received.code, received.reason, send_goodbye=False))
+            case HalfClosed() if self._gives_up_login:
+                self._close(CloseConnection(CloseCode.NORMAL, "", send_goodbye=False))
             case Close() if received.by_client:
                 self._final_close = CloseConnection(received.code, received.reason, send_goodbye=False)
                 self.waiting_s = CLOSE_GRACE_S
@@ -425,6 +431,17 @@ class ConnectionMachine:
                 if self._final_close is None:
                     self._final_close = CloseConnection(CloseCode.NORMAL, "", send_goodbye=False)
         return 0
+
+    @property
+    def _gives_up_login(self) -> bool:
+        """Whether the end of the client's stream means that it no longer waits for its login.
+
+        TCP does not tell that from a script that has sent everything and awaits the replies. Such a script
+        ends its stream at once, and does not ask to wait in line.
+        """
+        if self.state is not ConnectionState.LOGGING_IN:
+            return False
+        return self._greeting.line or self._has_login_waited
 
     def _refuse(self, head: Message, error: ClientError, through_worker: bool) -> int:
         """Answer a message of which only the `head` could be read; through the worker if possible, so that
@@ -461,7 +478,7 @@ class ConnectionMachine:
         self._out.add(AssignGroup(step.group))
         if step.begins_session:
             self._step("login")
-            self._is_in_line = False
+            self._has_login_waited = self._is_in_line = False
         self._out.requests().extend(step.items)
         return len(step.items)
 
@@ -505,6 +522,7 @@ class ConnectionMachine:
         if is_logging_in and is_served and not self.is_draining:
             # The login is queued at the worker, and another gateway could only queue it again.
             self._login_served_at = now
+            self._has_login_waited = now - oldest >= CLOSE_GRACE_S
             if self._greeting.line and not self._is_in_line and now - oldest >= IN_LINE_AFTER_S:
                 self._is_in_line = True
                 sent = -inf  # the client must learn now that keepalives become rare

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from connserver.admin.client import Admin
+from connserver.admin.nodes.groups import call_when_free
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import Empty
@@ -12,7 +13,7 @@ from connserver.cluster.admin_api.players import GetOccupancy, LimitPlayers, Occ
 @operation("user.limit", OPERATOR, Effect.CHANGES, in_console=False)
 def limit_players(admin: Admin, limit: int) -> Empty:
     """Set the limit, or remove it with 0."""
-    return admin.call(LimitPlayers(group=0, limit=limit))
+    return call_when_free(admin, LimitPlayers(group=0, limit=limit))
 
 
 def occupancy(admin: Admin) -> Occupancy:

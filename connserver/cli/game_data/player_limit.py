@@ -17,7 +17,7 @@ def _parse_limit(context: click.Context, parameter: click.Parameter, text: str |
     if text.lower() == "off":
         return 0
     try:
-        limit = int(text)
+        limit = int(text.replace(",", ""))
     except ValueError:
         limit = 0
     if not 1 <= limit <= LARGEST_PLAYER_LIMIT:

@@ -163,7 +163,7 @@ def logout(
     """End the session; the connection is closed after the reply."""
     services.sessions.terminator.logout(session, request)
     if name := str(fields.get("next") or ""):
-        services.sessions.player_limit.pass_on(session.user, named_id("user", name))
+        services.sessions.player_limit.pass_on(session, named_id("user", name))
     return None
 
 

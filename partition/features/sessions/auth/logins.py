@@ -8,7 +8,7 @@ from typing import NamedTuple
 from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
-from connserver.limits import LINE_LOGINS, NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
+from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
 from connserver.plugin.results import Result
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.model import Message, Value
@@ -235,7 +235,7 @@ class Logins:
             return None
         if waited is not None and not waited.is_next:
             return self._gate.full_refusal()
-        if len(self.player_limit.line.waiters) >= LINE_LOGINS:
+        if not self.player_limit.line.has_room_for(user):
             return self._gate.full_refusal()
         raise GameFull(login, user, grant)
 

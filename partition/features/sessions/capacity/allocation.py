@@ -82,6 +82,8 @@ class Allocation:
         if waiting > free and len(reports) == len(groups):
             self._full_at = now
         wanted, places = _divide(free, reports, now)
+        if len(reports) < len(groups):
+            places = {group: [] for group in reports}  # they would leave out a part of the line
         unassigned = max(0, free - sum(self._known[group].slots for group in reports))
         # A group that does not report may not know of the limit.
         grants = {group: SlotGrant(limit) for group in groups if group not in reports}

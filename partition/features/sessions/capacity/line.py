@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
-from connserver.limits import LINE_MEMORY_S
+from connserver.limits import LINE_LOGINS, LINE_LOGINS_PER_USER, LINE_MEMORY_S
 from partition.messages.operations import Binding
 
 SAMPLE_SPACING: Final = 20
@@ -52,6 +52,10 @@ class Line:
     def of_user(self, user: int) -> list[Waiter]:
         """Return a user's logins."""
         return list(self._by_user.get(user, ()))
+
+    def has_room_for(self, user: int) -> bool:
+        """Whether another login of this user can join."""
+        return len(self.waiters) < LINE_LOGINS and len(self.of_user(user)) < LINE_LOGINS_PER_USER
 
     def join(self, binding: Binding, user: int, arrived: float, *, listens: bool) -> None:
         """Add a login. A user who has been waiting keeps their place."""

@@ -17,6 +17,7 @@ from connserver.protocol.ids import object_id
 from partition.features.core import Core
 from partition.features.sessions.capacity.allocation import SILENT_S, Allocation, share_of
 from partition.features.sessions.capacity.line import Line
+from partition.features.sessions.session import Session
 from partition.features.sessions.termination import SessionTerminator, close
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import StoredRecord
@@ -31,6 +32,8 @@ RESEND_S: Final = 2.0
 """A report counts as lost after this time."""
 PASS_S: Final = 30.0
 """How long a user has to take a slot that was passed on."""
+TRANSIT_S: Final = 2.0
+"""Such a slot still counts in its former group for this long, because the new one may report later."""
 
 
 class StoredPlayerLimit(StoredRecord):
@@ -57,6 +60,7 @@ class PlayerLimit:
         self._unanswered_since: float | None = None
         self._passes: dict[int, float] = {}
         """When each of these users was passed a slot."""
+        self._passed_at: list[float] = []
         core.router.handle(SlotReport, self._on_report)
         core.router.handle(SlotGrant, self._on_grant)
         core.router.handle(PassSlot, self._on_pass)
@@ -121,10 +125,14 @@ class PlayerLimit:
             return first.binding
         return None
 
-    def pass_on(self, former: int, user: int) -> None:
+    def pass_on(self, ended: Session, user: int) -> None:
         """Give the slot of a player who has logged out to another user."""
-        if self.limit and not self._core.sessions.is_player(former):
-            self._core.router.send_volatile(user, PassSlot(user))
+        if not self.limit or self._core.sessions.is_player(ended.user):
+            return
+        self._core.router.send_volatile(user, PassSlot(user))
+        # A player who keeps switching users must not hold many slots.
+        if self._turn.now - ended.logged_in >= TRANSIT_S:
+            self._passed_at.append(self._turn.now)
 
     def _on_pass(self, passed: PassSlot) -> None:
         self._passes[passed.user] = self._turn.now
@@ -160,7 +168,8 @@ class PlayerLimit:
         now = self._turn.now
         self.line.expire(now)
         self._passes = {user: at for user, at in self._passes.items() if abs(now - at) < PASS_S}
-        players = core.sessions.players + len(self._passes)
+        self._passed_at = [at for at in self._passed_at if abs(now - at) < TRANSIT_S]
+        players = core.sessions.players + len(self._passes) + len(self._passed_at)
         if self._unanswered_since is None:
             self._unanswered_since = now
         elif abs(now - self._unanswered_since) >= SILENT_S:

@@ -642,6 +642,18 @@ def test_a_client_that_waits_in_line_gets_few_keepalives_once_it_knows() -> None
     assert story.check_deadlines(oldest=13.5, sent=13.0, is_served=True) == ([SendKeepalive()], 15.0)
 
 
+@pytest.mark.parametrize(
+    ("line", "waited_s", "closes"), [(True, 0, True), (False, 2, True), (False, 0, False)]
+)
+def test_the_end_of_a_stream_gives_up_a_login_that_has_waited(line, waited_s, closes) -> None:
+    story = Story()
+    story.receives({"msg": "hello", "line": line}, {"msg": "login", "user": "ann"})
+    story.now = waited_s
+    story.check_deadlines(oldest=0.0, is_served=True)
+    story.receives(HALF_CLOSED)
+    assert story.machine.is_closed == closes
+
+
 def test_an_unanswered_request_times_out() -> None:
     story = Story()
     story.logs_in()

@@ -9,7 +9,7 @@ from connserver import Context, Plugin, Refused
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.limits import LINE_HOLD_S, LINE_MEMORY_S
 from connserver.protocol.ids import named_id
-from partition.features.sessions.auth import logins
+from partition.features.sessions.capacity import line as line_module
 from partition.features.sessions.capacity.allocation import SILENT_S
 from partition.features.sessions.capacity.line import UPDATES_PER_ROUND
 from partition.loading.assembly import assemble
@@ -170,7 +170,7 @@ def test_a_client_that_cannot_wait_gets_its_turn_by_trying_again():
 
 
 def test_the_line_holds_nothing_large_for_long(monkeypatch):
-    monkeypatch.setattr(logins, "LINE_LOGINS", 2)
+    monkeypatch.setattr(line_module, "LINE_LOGINS", 2)
     game = Game(1, groups=1)
     _, talkative = game.crowd(2)
     large = game.arrive(claims={"text": "x" * 9000})
@@ -201,6 +201,25 @@ def test_signing_in_as_another_user_keeps_the_slot(is_login_first):
     if not is_login_first:
         account = game.arrive("ann")
     assert game.inside == [account]
+
+
+def test_a_slot_is_not_free_on_its_way_to_another_group():
+    game = Game(8)
+    players = game.crowd(8)
+    game.crowd(20)
+    for client in players:
+        game.wait(3.25)
+        game.log_out(client, next=f"account{client}")
+        game.arrive(f"account{client}")
+        assert len(game.inside) == 8
+
+
+def test_one_user_cannot_fill_the_line():
+    game = Game(1)
+    game.crowd(1)
+    for _ in range(50):
+        game.arrive("greedy")
+    assert game.places(*game.crowd(1)) == [5]
 
 
 def test_only_a_players_last_session_can_pass_the_slot_on():
