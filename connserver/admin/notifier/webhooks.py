@@ -28,6 +28,8 @@ MAX_REPLY_BYTES: Final = 65_536
 MAX_RETRY_AFTER_S: Final = 3_600.0
 TEXT_BYTES: Final = 1_900
 """Leaves room for the title. Discord takes 2,000 characters, ntfy 4,096 bytes, and Slack more."""
+MIN_LINE_BYTES: Final = 28
+"""Room for the name of an alert, which a long first line leaves to each other line."""
 FIRST_LINE_BYTES: Final = 600
 """The first line gets at least this much, however many follow."""
 FIRST_ALERT: Final[AlertName] = "archive-incomplete"
@@ -91,7 +93,8 @@ def _plain(line: str, max_bytes: int) -> str:
 
 def _fit(lines: Sequence[str]) -> str:
     """Join lines within TEXT_BYTES. Each gets an equal share of what the earlier ones have left."""
-    text = _plain(lines[0], max(FIRST_LINE_BYTES, TEXT_BYTES // len(lines)))
+    first_bytes = min(FIRST_LINE_BYTES, TEXT_BYTES - MIN_LINE_BYTES * (len(lines) - 1))
+    text = _plain(lines[0], max(first_bytes, TEXT_BYTES // len(lines)))
     for index, line in enumerate(lines[1:], 1):
         text += "\n" + _plain(line, (TEXT_BYTES - len(text.encode())) // (len(lines) - index) - 1)
     return text
