@@ -444,6 +444,7 @@ class Group:
         with self.event():
             roles = self.session_services.roles
             roles.change(name, add, remove)
+            self.session_services.player_limit.roles_changed(named_id("user", name))
             if add or remove:
                 self.core.recording.roles(name, roles.of(named_id("user", name)))
             for session in self.sessions.of_user(named_id("user", name)):

@@ -31,7 +31,7 @@ TEXT_BYTES: Final = 1_900
 MIN_LINE_BYTES: Final = 28
 """Room for the name of an alert, which a long first line leaves to each other line."""
 FIRST_LINE_BYTES: Final = 600
-"""The first line gets at least this much, however many follow."""
+"""The first line gets at least this much, unless the others would lose their names."""
 FIRST_ALERT: Final[AlertName] = "archive-incomplete"
 """It warns against repairs that the other alerts suggest."""
 MAX_WORD_CHARS: Final = 40

@@ -33,7 +33,7 @@ def limit_command(context: click.Context, limit: int | None, as_json: bool) -> N
     """Show or change the limit on online players.
 
     Further players wait in line. Users with the role `staff` and players who reconnect skip it. A change
-    takes effect at once, and disconnects nobody.
+    takes effect within seconds, and disconnects nobody.
 
     \b
     Examples:

@@ -19,7 +19,7 @@ from partition.messages.slot_operations import SlotGrant, SlotReport
 ROUND_S: Final = 0.25
 """Reports are answered together at this interval, because each round merges the lines of all groups."""
 
-LATE_S: Final = 1.5
+LATE_S: Final = 3.0
 """The order of arrival does not wait for a group whose report is this old."""
 
 FULL_MEMORY_S: Final = 60.0

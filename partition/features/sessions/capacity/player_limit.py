@@ -134,6 +134,11 @@ class PlayerLimit:
         if self._turn.now - ended.logged_in >= TRANSIT_S:
             self._passed_at.append(self._turn.now)
 
+    def roles_changed(self, user: int) -> None:
+        """Admit a waiting user who has become staff."""
+        if self.line.of_user(user) and STAFF_ROLE in self._core.sessions.granted_roles.get(user, ()):
+            self._passes[user] = self._turn.now
+
     def _on_pass(self, passed: PassSlot) -> None:
         self._passes[passed.user] = self._turn.now
 

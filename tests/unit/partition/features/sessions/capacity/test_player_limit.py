@@ -214,6 +214,14 @@ def test_a_slot_is_not_free_on_its_way_to_another_group():
         assert len(game.inside) == 8
 
 
+def test_a_waiting_user_who_becomes_staff_gets_in():
+    game = Game(1)
+    ann, _, last = game.crowd(3)
+    game.members[game.home[last]].change_roles("u3", ["staff"], [])
+    game.wait()
+    assert game.inside == [ann, last]
+
+
 def test_one_user_cannot_fill_the_line():
     game = Game(1)
     game.crowd(1)
