@@ -109,14 +109,22 @@ class Distribution:
                     self._bound(link, targets[0], _read_bound(body))
                 elif kind == _CLOSE:
                     self._close(link, targets[0], _read_closing(body))
-                elif kind == _CONFIRM:
-                    session = self._session_of(link, targets[0])
-                    if session is not None:
-                        link.confirm(session[1], answer)
-                elif kind == _OTHER_NAME:
-                    self._log_in_elsewhere(link, targets[0], answer)
+                else:
+                    self._change_login(link, targets[0], kind, answer, body)
             except (WireError, TypeError, ValueError, LookupError) as error:
                 limited_log.error("output.refused", group=link.group, kind=kind, reason=repr(error))
+
+    def _change_login(self, link: WorkerLink, number: int, kind: int, sequence: int, body: bytes) -> None:
+        """Handle an output about an unanswered login or resume."""
+        session = self._session_of(link, number)
+        if session is None:
+            return
+        if kind == _CONFIRM:
+            link.confirm(session[1], sequence)
+        elif kind == _OTHER_NAME:
+            self._log_in_elsewhere(link, number, sequence)
+        elif kind == OutputKind.ARRIVED:
+            link.amend_login(session[1], sequence, unpack(body))
 
     def _log_in_elsewhere(self, link: WorkerLink, number: int, sequence: int) -> None:
         """Retry a login with the next spelling of the user name, followed by the later requests. All get new

@@ -35,7 +35,7 @@ from connserver.cluster.routes import rank
 from connserver.cluster.stream import Duplex
 from connserver.errors import ClientError
 from connserver.limits import STREAM_RETAINED_MESSAGES
-from connserver.protocol.model import pack, unpack
+from connserver.protocol.model import Message, pack, unpack
 from connserver.util.backoff import Backoff
 from gateway.binding import LOGINS, Binding, Pending, RequestBatch
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
@@ -360,6 +360,14 @@ class WorkerLink:
         for number, (kind, body, _) in binding.pending.items():
             if number >= sequence:
                 self._batch.add(binding.number, kind, number, body)
+
+    def amend_login(self, binding: Binding, sequence: int, fields: Message) -> None:
+        """Change fields of an unanswered login, for when it is resent."""
+        kind, body, since = binding.pending.get(sequence, (0, b"", 0.0))
+        if kind == RequestKind.LOGIN:
+            amended = pack({**unpack(body), **fields})
+            self.unanswered_bytes += len(amended) - len(body)
+            binding.pending[sequence] = (kind, amended, since)
 
     def answered(self, binding: Binding, sequence: int) -> Pending | None:
         """Remove and return the request that was answered; None if it was answered before."""

@@ -6,7 +6,7 @@ clocks; times are passed in as Unix seconds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import contextmanager
 from math import inf
 from random import Random
@@ -160,6 +160,8 @@ class Group:
         self._logins = WaitingLogins(
             core, self.session_services.logins, self.held, limits, self.request, background
         )
+        self.login_backlog: Sized = self._logins.verified
+        """The verified logins that wait for their hooks. No further ones should be started meanwhile."""
         self.http = HttpRequests(core, self.session_services, self.people, self._http_answers)
         self.applying = Applying(core, self.session_services, self.http.replays)
         self.replayer = Replayer(core, self.applying)
@@ -400,10 +402,6 @@ class Group:
         except RequestMustWait as blocked:
             self._logins.hold((gateway, connection), kind, sequence, body, blocked.obstacle)
         self.router.deliver_local()
-
-    def has_login_backlog(self) -> bool:
-        """Whether verified logins wait for their hooks, so that no further ones should be started."""
-        return bool(self._logins.verified)
 
     def outbox_message(
         self, source: int, number: int, body: bytes, now: float, quarantined: ClientError | None = None

@@ -105,9 +105,7 @@ class Intake:
         self._deadline = deadline
         self._checked_runs = 0
         """`Dispatcher.runs` when descriptors were last checked."""
-        self.queue = RequestQueue(
-            group.sessions, SendWindows(group.outbox), stopwatch, group.has_login_backlog
-        )
+        self.queue = RequestQueue(group.sessions, SendWindows(group.outbox), stopwatch, group.login_backlog)
         self.arrivals_s = 0.0
         """The time that arriving requests have taken in this event loop iteration. The primary resets it."""
         self._interrupted_at = self._outbox_interrupted_at = inf
@@ -164,7 +162,7 @@ class Intake:
         until = began + TIME_SLICE_S if are_new else inf
         busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s if are_new else inf
         may_wait = are_new and bool(
-            queue.connections or queue.windows.full or began >= busy_at or group.has_login_backlog()
+            queue.connections or queue.windows.full or began >= busy_at or group.login_backlog
         )
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished, after_inputs, have_inputs_run = True, False, False

@@ -14,7 +14,7 @@ unanswered requests on every new stream.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sized
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Final
@@ -65,7 +65,7 @@ class RequestQueue:
         sessions: SessionRegistry,
         windows: SendWindows,
         stopwatch: Callable[[], float],
-        has_login_backlog: Callable[[], bool],
+        login_backlog: Sized,
     ) -> None:
         self.windows = windows
         self.connections: dict[Binding, deque[tuple[RequestRow, ResentRequests | None]]] = {}
@@ -80,7 +80,7 @@ class RequestQueue:
         self._order = count()
         self._size = 0
         self._logins = LoginQueue(sessions)
-        self._has_login_backlog = has_login_backlog
+        self._login_backlog = login_backlog
         self._login_debt_s = 0.0
         """The time that the senders may use before the next login."""
 
@@ -96,7 +96,7 @@ class RequestQueue:
             return True
         if NEWCOMERS in self.windows.full:
             return False
-        return self._logins.has_resumes or not self._has_login_backlog()
+        return self._logins.has_resumes or not self._login_backlog
 
     @property
     def is_full(self) -> bool:
@@ -149,7 +149,7 @@ class RequestQueue:
     def _must_login_wait(self) -> bool:
         if self.ready or self._logins.waiting:
             return True
-        return NEWCOMERS in self.windows.full or self._has_login_backlog()
+        return NEWCOMERS in self.windows.full or bool(self._login_backlog)
 
     def _is_abandoned(self, binding: Binding) -> bool:
         """Whether a connection has closed because its client has given up a login."""

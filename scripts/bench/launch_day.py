@@ -74,7 +74,8 @@ class Launch:
         """Kill the processes of the node that leads group 0. The supervisor restarts them."""
         now = status(self._file)
         for process in now["processes"]:
-            if process["node"] == now["groups"][0]["primary"] and process["pid"]:
+            is_on_node = process["node"] == now["groups"][0]["primary"]
+            if is_on_node and process["role"] in ("gossip", "worker", "gateway"):
                 os.kill(process["pid"], signal.SIGKILL)
 
     def report(self, phase: str) -> None:

@@ -38,10 +38,10 @@ async def wait_in_line(cluster):
 
     await asyncio.to_thread(cluster.ask, "group", "grow", "2", "--yes")
     await whole_line()
-    await asyncio.to_thread(cluster.kill_primary, 0)
-    await whole_line()
     os.kill(cluster.pid("gw-n1-0"), signal.SIGKILL)
     await player.call("ping")
+    await whole_line()
+    await asyncio.to_thread(cluster.kill_primary, 0)
     await whole_line()
 
     while line:

@@ -84,6 +84,10 @@ class OutputKind(IntEnum):
     """A frame of a world, including its `ack`. Clients that read compact updates get these very bytes. For a
     slow client the gateway merges them.
     """
+    ARRIVED = 11
+    """This LOGIN has taken over its user's earlier place in the waiting line. The gateway resends it with the
+    body's `arrived`. From `FeatureLevel.RESTORES` on.
+    """
 
 
 UNLOGGED_OUTPUTS: Final = frozenset(

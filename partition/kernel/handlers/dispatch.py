@@ -208,8 +208,8 @@ class BaseDispatcher(ABC):
             policy.is_resent,
             policy.can_restart,
         )
-        if plugins.interceptor is not None and not policy.is_direct and me is not None:
-            plugins.interceptor.prepare(context, me)
+        if plugins.interceptor is not None:
+            self._intercept(invocation, context)
         began = context.started = self.clock()
         try:
             return self._run(invocation, context)
@@ -222,18 +222,20 @@ class BaseDispatcher(ABC):
                 context.participant.close()
             if has_client:
                 self._hang_guard.leave_callback()
-            self._record_time(invocation, context, began)
+            ended = self.clock()
+            elapsed_s = ended - context.started  # in a batch, only that of the last step
+            if invocation.batch is not None:
+                invocation.batch.last_s = elapsed_s
+            self.times[context.method.name].observe(elapsed_s)
+            if self.seconds_by_object is not None and me is not None:
+                self.seconds_by_object[me] += ended - began
+            if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
+                self._on_slow(context.method, elapsed_s * 1000)
 
-    def _record_time(self, invocation: Invocation, context: HandlerContext, began: float) -> None:
-        ended = self.clock()
-        elapsed_s = ended - context.started  # in a batch, only that of the last step
-        if invocation.batch is not None:
-            invocation.batch.last_s = elapsed_s
-        self.times[context.method.name].observe(elapsed_s)
-        if self.seconds_by_object is not None and invocation.me is not None:
-            self.seconds_by_object[invocation.me] += ended - began
-        if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
-            self._on_slow(context.method, elapsed_s * 1000)
+    def _intercept(self, invocation: Invocation, context: HandlerContext) -> None:
+        interceptor = self.plugins.interceptor
+        if interceptor is not None and not invocation.policy.is_direct and invocation.me is not None:
+            interceptor.prepare(context, invocation.me)
 
     def _admit(self, invocation: Invocation) -> Outcome | None:
         """Convert the arguments, or return why the handler cannot begin."""

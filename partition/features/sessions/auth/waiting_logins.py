@@ -16,7 +16,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from connserver.cluster.messages import RequestKind
+from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import LINE_HOLD_S, LINE_LOGIN_BYTES, LOGIN_LIMIT, LOGIN_WAIT_S, STALLED_LOAN_S, Limits
@@ -131,7 +131,9 @@ class WaitingLogins:
         login = full.waited.login
         wait = self.waits[binding] = _Wait(binding, inf, {sequence: (kind, body)}, None, full.waited)
         arrived = min(login.arrived or inf, self._core.turn.now)
-        self._limit.line.join(binding, full.user, arrived, listens=login.line)
+        earliest = self._limit.line.join(binding, full.user, arrived, listens=login.line)
+        if earliest < arrived:  # the next primary will know only what the gateway resends
+            self._core.turn.message(*binding, OutputKind.ARRIVED, {"arrived": earliest}, sequence)
         if not login.line or len(body) > LINE_LOGIN_BYTES:
             self._refuse_soon(wait)
 

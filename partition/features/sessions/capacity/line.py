@@ -57,8 +57,8 @@ class Line:
         """Whether another login of this user can join."""
         return len(self.waiters) < LINE_LOGINS and len(self.of_user(user)) < LINE_LOGINS_PER_USER
 
-    def join(self, binding: Binding, user: int, arrived: float, *, listens: bool) -> None:
-        """Add a login. A user who has been waiting keeps their place."""
+    def join(self, binding: Binding, user: int, arrived: float, *, listens: bool) -> float:
+        """Add a login, and return its time of arrival. A user who has been waiting keeps their place."""
         if user in self._absent:
             arrived = min(arrived, self._absent[user][0])
         if user in self._by_user:
@@ -69,6 +69,7 @@ class Line:
         if listens:
             self._told[binding] = inf
             self._untold[binding] = waiter
+        return arrived
 
     def leave(self, binding: Binding, now: float) -> None:
         """Remove a login if it is in the line, and remember its user's place."""

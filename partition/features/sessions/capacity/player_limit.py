@@ -106,7 +106,10 @@ class PlayerLimit:
         if not self._core.sessions.is_player(user):
             self._slots = max(self._slots - 1, 0)
             self._used_since_report += 1
-        self._passes.pop(user, None)
+        if self.line.of_user(user):
+            self._passes[user] = self._turn.now  # their other devices follow, wherever they are in the line
+        else:
+            self._passes.pop(user, None)
         self.line.forget(user)
         return True
 
@@ -118,7 +121,7 @@ class PlayerLimit:
         if not self.line.waiters:
             return None
         for user in self._passes:
-            if logins := self.line.of_user(user):  # it has arrived before its pass
+            if logins := self.line.of_user(user):
                 return logins[0].binding
         first = self.line.waiters[0]
         if not self.limit or self._slots > 0 or self._has_slot(first.user):
@@ -164,6 +167,8 @@ class PlayerLimit:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Send the report and the grants that are due."""
+        if not self.limit and self._allocation.next_due() == inf:
+            return
         if self.limit and not self._reported_at <= self._turn.now < self._next_report():
             self._report()
         self._answer_reports()

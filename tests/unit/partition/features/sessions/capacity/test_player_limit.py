@@ -152,6 +152,8 @@ def test_a_player_who_returns_soon_keeps_their_place(away_s, place):
     again = game.arrive("u2")
     game.wait()
     assert game.places(again) == [place]
+    amendments = [{"arrived": game.logins[2]["arrived"]}] if place == 1 else []
+    assert game.outputs(again, OutputKind.ARRIVED) == amendments
 
 
 def test_a_client_that_cannot_wait_gets_its_turn_by_trying_again():
@@ -220,6 +222,14 @@ def test_a_waiting_user_who_becomes_staff_gets_in():
     game.members[game.home[last]].change_roles("u3", ["staff"], [])
     game.wait()
     assert game.inside == [ann, last]
+
+
+def test_all_waiting_logins_of_a_user_share_a_passed_slot():
+    game = Game(1)
+    guest, _, other_device = game.crowd(3)
+    account = game.arrive("u3")
+    game.log_out(guest, next="u3")
+    assert game.inside == [other_device, account]
 
 
 def test_one_user_cannot_fill_the_line():
