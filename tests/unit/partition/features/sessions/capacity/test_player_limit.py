@@ -15,6 +15,7 @@ from partition.features.sessions.capacity.line import UPDATES_PER_ROUND
 from partition.loading.assembly import assemble
 from partition.process.report import backlogs
 from partition.serving.commands.operator_requests import operate
+from tests.support.primary import name_in
 from tests.support.shards import Shards, as_gateway
 
 
@@ -206,14 +207,24 @@ def test_signing_in_as_another_user_keeps_the_slot(is_login_first):
 
 
 def test_a_slot_is_not_free_on_its_way_to_another_group():
-    game = Game(8)
-    players = game.crowd(8)
-    game.crowd(20)
-    for client in players:
-        game.wait(3.25)
-        game.log_out(client, next=f"account{client}")
-        game.arrive(f"account{client}")
-        assert len(game.inside) == 8
+    game = Game(1)
+    guest, _ = game.crowd(2)
+    game.wait(3)
+    delayed = []
+
+    def deliver(*message):
+        if b"slots.pass" in message[-1]:
+            return delayed.append(message)
+        return Shards._outbox_message(game, *message)
+
+    game._outbox_message = deliver
+    name = name_in((game.home[guest] + 1) % 4, 4)
+    game.call(guest, "logout", next=name)
+    game.wait(1.25)
+    Shards._outbox_message(game, *delayed.pop())
+    account = game.arrive(name)
+    game.wait(4)
+    assert game.inside == [account]
 
 
 def test_a_waiting_user_who_becomes_staff_gets_in():
@@ -225,7 +236,7 @@ def test_a_waiting_user_who_becomes_staff_gets_in():
 
 
 def test_all_waiting_logins_of_a_user_share_a_passed_slot():
-    game = Game(1)
+    game = Game(1, groups=1)
     guest, _, other_device = game.crowd(3)
     account = game.arrive("u3")
     game.log_out(guest, next="u3")
