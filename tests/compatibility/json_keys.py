@@ -83,7 +83,7 @@ def _run_commands(cluster: Cluster, game: Path) -> set[Name]:
         run("room close", "lobby")
         run("session kick", "bob")
         wait_for("all processes", cluster.in_full)
-        run("status")
+        wait_for("the first measurement of the disks", lambda: run("status")["database"], 60)
     run("undo", "--user", "ann", "--since", "1h", "--print")
     run("board remove", "top", "ann", "--yes")
     run("user role", "ann", "--add", "moderator")
