@@ -9,7 +9,6 @@ import pytest
 
 from connserver.runtime.utilization import Utilization
 from connserver.system.event_loop import busy_clock, new_event_loop
-from connserver.system.platform import LINUX
 
 
 class Process:
@@ -50,7 +49,7 @@ def test_noise_does_not_change_the_report_of_an_idle_process():
     assert {process.work(share).percent for share in ([0.001] * 9 + [0.012] * 9) * 3} == {0}
 
 
-@pytest.mark.skipif(not LINUX, reason="other builds of uvloop may hide libuv's functions")
+@pytest.mark.linux("other builds of uvloop may hide the idle time")
 def test_the_clock_counts_blocking_calls_but_not_the_wait_for_events():
     async def measure():
         clock = busy_clock(asyncio.get_running_loop())
