@@ -122,18 +122,18 @@ class Distribution:
         if kind == _CONFIRM:
             link.confirm(session[1], sequence)
         elif kind == _OTHER_NAME:
-            self._log_in_elsewhere(link, number, sequence)
+            self._log_in_elsewhere(link, *session, sequence)
         elif kind == OutputKind.ARRIVED:
             link.amend_login(session[1], sequence, unpack(body))
 
-    def _log_in_elsewhere(self, link: WorkerLink, number: int, sequence: int) -> None:
+    def _log_in_elsewhere(
+        self, link: WorkerLink, client: ClientProtocol, binding: Binding, sequence: int
+    ) -> None:
         """Retry a login with the next spelling of the user name, followed by the later requests. All get new
         sequence numbers, so replies to the old ones are ignored.
         """
-        session = self._session_of(link, number)
-        if session is None or session[1].pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
+        if binding.pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
             return
-        client, binding = session
         login = read_login(binding.pending[sequence][1]).under_next_name()
         items = [
             (kind, pack(login.fields()) if number == sequence else body)

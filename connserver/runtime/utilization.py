@@ -44,7 +44,8 @@ class Threshold:
             self._crossed_s = max(0.0, self._crossed_s - weight_s)
             return
         self._crossed_s += weight_s
-        if self._crossed_s >= (self._fall_s if self.is_exceeded else self._rise_s):
+        delay_s = self._fall_s if self.is_exceeded else self._rise_s
+        if self._crossed_s >= delay_s:
             self.is_exceeded = not self.is_exceeded
             self._crossed_s = 0.0
 

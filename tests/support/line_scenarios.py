@@ -14,7 +14,7 @@ from websockets.typing import Subprotocol
 from tests.integration.client_drivers import Driver, Step
 from tests.integration.client_story import check
 
-PATIENCE_S = 60.0
+RUN_TIMEOUT_S = 60.0
 OPEN_MS = 5000
 HEARTBEAT_S = 10.5
 """Longer than OPEN_MS, and than the usual timeouts of a login and of a silent gateway."""
@@ -184,7 +184,7 @@ async def check_line(driver: Driver) -> None:
     for scenario in SCENARIOS:
         line = Line(driver)
         async with (
-            asyncio.timeout(PATIENCE_S),
+            asyncio.timeout(RUN_TIMEOUT_S),
             serve(line.handle, "127.0.0.1", 0, subprotocols=protocols) as server,
         ):
             line.address = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/"

@@ -167,8 +167,6 @@ class PlayerLimit:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Send the report and the grants that are due."""
-        if not self.limit and self._allocation.next_due() == inf:
-            return
         if self.limit and not self._reported_at <= self._turn.now < self._next_report():
             self._report()
         self._answer_reports()
