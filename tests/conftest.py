@@ -62,7 +62,8 @@ class EarlyFailures:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if not hasattr(config, "workerinput") and _runs_whole_suite(config):
+    takes_long = _runs_whole_suite(config) or config.getoption("slow")
+    if takes_long and not hasattr(config, "workerinput"):
         config.pluginmanager.register(EarlyFailures(config))
     if os.environ.get("PYTEST_XDIST_WORKER") in distribution.ADDITIONAL and hasattr(os, "nice"):
         os.nice(distribution.PRIORITY)
