@@ -47,7 +47,10 @@ async def meet(cluster: Cluster) -> str:
     async with Client(*addresses(cluster), user="ann") as ann, asyncio.timeout(START_S):
         room = await ann.join("match")
         room.on("pawns", seen)
-        return str(room.shared["players"][await arrived]["name"])
+        try:
+            return str(room.shared["players"][await arrived]["name"])
+        finally:
+            print("the match:", room.shared)  # after a timeout, it shows how far the sample has come
 
 
 def program_in_readme(page: Path, language: str, cluster: Cluster) -> str:
