@@ -178,6 +178,7 @@ class Daemon:
             owner=self,
             timers=self._timers,
             workers_may_pause=options.config.local.debug,
+            keeps_checkpoints=startup.archive.fails_over,
         )
         incidents = IncidentReader(lambda: locations.log_dir)
         self._node = GossipNode(

@@ -135,6 +135,7 @@ WarningAlertName = Literal[
     "libraries-differ",
     "libraries-outdated",
     "archive-failover",
+    "checkpoint-failed",
     "history-left-behind",
     "storage-lagging",
     "storage-behind",

@@ -1,4 +1,4 @@
-"""Checkpoints: copies of a group's state on a node's disk, kept only while the archive cannot restore it.
+"""Checkpoints: copies of a group's state on a node's disk, for a start without the archive.
 
 A checkpoint is the file `checkpoints/GROUP-ERA-OP` in the node's directory. It is a gzip stream of batches of
 images, each after its length in four bytes. With the log after OP, it restores the group.
@@ -26,6 +26,8 @@ from connserver.util.files import make_directory, rename_file, replacing
 
 FOLDER: Final = "checkpoints"
 LENGTH_BYTES: Final = 4
+IMAGE_HEADER_BYTES: Final = 20
+"""What an image typically takes besides its data."""
 RESERVED_BYTES: Final = 8 * MIN_FREE_BYTES
 """A checkpoint leaves this much of the disk to the log."""
 
@@ -79,11 +81,12 @@ def stored_checkpoints(node_dir: Path, group: int | None = None) -> list[Checkpo
     return sorted(Checkpoint(node_dir, *map(int, match.groups())) for match in matches)
 
 
-def remove_checkpoints(node_dir: Path, group: int, *, keep: Checkpoint | None = None) -> None:
+def remove_checkpoints(node_dir: Path, group: int, *, keep: Iterable[Checkpoint] = ()) -> None:
     """Delete a group's checkpoints, including those that a killed worker left unfinished."""
     folder = node_dir / FOLDER
+    kept = {checkpoint.path for checkpoint in keep}
     for path in (*folder.glob(f"{group}-*"), *folder.glob(f".{group}-*")):
-        if keep is None or path != keep.path:
+        if path not in kept:
             with suppress(OSError):
                 system.remove_file(path)
 

@@ -16,7 +16,7 @@ from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusS
 from connserver.cluster.messages import AlertRecord, OperationRecord, Routes
 from connserver.cluster.states import LIVING
 from gossip.admin import status
-from gossip.admin.last_copies import last_copy_alerts
+from gossip.admin.last_copies import checkpoint_alerts, last_copy_alerts
 from gossip.alerts.detection import cluster_alerts
 from gossip.alerts.registry import ActiveAlerts, Alert
 from gossip.membership.cluster_state import ClusterState
@@ -86,6 +86,7 @@ class AdminAnswers:
             return
         self._is_cluster_changed = False
         alerts = cluster_alerts(self.cluster, self.routes.entries)
+        alerts += checkpoint_alerts(self.cluster)
         alerts += last_copy_alerts(self.cluster, self.routes.entries)
         self._cluster_alerts.update(alerts, now, self._operations() if alerts else ())
 

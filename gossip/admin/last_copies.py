@@ -81,3 +81,15 @@ def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Ite
     remedy = "Wait until the workers have refilled the database" if is_refilling else repair
     text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup FILE`."
     yield Alert("archive-incomplete", "storage", text)
+
+
+def checkpoint_alerts(cluster: ClusterState) -> Iterator[Alert]:
+    """One alert for each node that cannot write checkpoints."""
+    for name, record in cluster.alive.items():
+        errors = [row.checkpoint_error for row in record.workers if row.checkpoint_error]
+        if errors:
+            text = (
+                f"{name} cannot write checkpoints, so it could not start the game without the database. "
+                f"Free some space on its disk, or repair it. The error: {errors[0]}."
+            )
+            yield Alert("checkpoint-failed", f"node:{name}", text)

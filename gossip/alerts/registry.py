@@ -27,6 +27,7 @@ SEVERITIES: Final[dict[AlertName, SeverityName]] = {
 AFTER_S: Final[dict[AlertName, float]] = {
     "archive-incomplete": 3.0,
     "archive-failover": 20.0,
+    "checkpoint-failed": 30.0,  # the second attempt can use the space of the previous checkpoint
     "node-stopped": 600.0,
     "memory-low": 30.0,
     "clock-off": 10.0,

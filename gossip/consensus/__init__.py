@@ -224,7 +224,8 @@ is broken.
     node that has the best log.
 11. Truncation. Entries are deleted only when the archive and all gateways have their contents, and the most
     recent ones are kept for replicas that were offline. A replica whose log ends below the others' base
-    replaces its base and entries together, and its worker then loads a newer snapshot.
+    replaces its base and entries together, and its worker then loads a newer snapshot. If the archive is on
+    one of the cluster's machines, the node's checkpoint must have them too, so that any majority can start.
 12. Leases. A PrepareOk is also a lease promise: for the next `leases.PROMISE_S`, its sender helps no other
     primary to reply. For LEASE_S after a primary sent a beat that a backup has answered, no other worker
     releases a reply, and whatever its own worker reads is current. Another primary needs a majority, which

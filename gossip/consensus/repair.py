@@ -63,6 +63,8 @@ class Repair(WorkerSide):
         self.transfer: Transfer | None = None
         self.forming_seen = False  # whether the primary of the new view was seen forming it
         self.retry_from = now
+        self.checkpoint_era = self.checkpoint_op = 0
+        self.checkpoints_fail = False
 
     # --- answering ---
 
@@ -280,9 +282,32 @@ class Repair(WorkerSide):
             self.truncate()
             self.mark()
 
+    def checkpointed(self, era: int, op: int, *, is_failing: bool) -> None:
+        """The node has a checkpoint at `op` of `era`. `is_failing`: its worker cannot write a newer one."""
+        if (era, op, is_failing) == (self.checkpoint_era, self.checkpoint_op, self.checkpoints_fail):
+            return
+        self.checkpoint_era, self.checkpoint_op, self.checkpoints_fail = era, op, is_failing
+        self.truncate()
+        self.mark()
+
+    def _checkpoint_limit(self) -> int:
+        """The last op that the node's checkpoint allows to delete.
+
+        A log does not wait for a checkpoint that is not coming: it would fill up, and stop the game.
+        """
+        timing = self.host.timing
+        if not timing.keeps_checkpoints or self.checkpoints_fail or self.disk_full:
+            return self.log.head
+        if self.worker_op is None and self.host.payload_bytes > timing.log_bytes // 2:
+            return self.log.head  # the worker keeps crashing, for example
+        return self.checkpoint_op if self.checkpoint_era == self.era else 0
+
     def truncate(self) -> None:
         """Advance the base (rule 11). To keep this rare, it moves by at least a quarter of the kept tail."""
         if self.status is not Status.NORMAL or self.install_write:
+            return
+        limit = self._checkpoint_limit()
+        if limit <= self.log.base:
             return
         tail = self.host.timing.tail_entries
         if self.host.payload_bytes > self.host.timing.log_bytes // 2:  # large entries: keep fewer
@@ -294,6 +319,7 @@ class Repair(WorkerSide):
             op = max(op, min(droppable, self.log.last_beyond(max_bytes)))
         elif op - self.log.base < tail // 4:
             return
+        op = min(op, limit)
         if op <= self.log.base:
             return
         self.log.truncate(op)

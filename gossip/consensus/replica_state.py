@@ -65,6 +65,10 @@ class ReplicaTiming:
     memory."""
     tail_bytes: int = 16 << 20
     """Fewer entries are kept if the payload of a group's log exceeds this."""
+    keeps_checkpoints: bool = False
+    """Whether logs are trimmed only up to the node's checkpoints, because the archive is on one machine."""
+    checkpoint_bytes: int = 8 << 20
+    """The least payload of a log that justifies a newer checkpoint."""
     chunk_bytes: int = 1 << 20
     """The payload limit of one Prepare, Entries or Deliver: far below the message size limit, and above the
     entries of any turn."""

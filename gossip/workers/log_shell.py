@@ -124,6 +124,7 @@ class LogShell:
         timers: CoalescedTimers,
         *,
         workers_may_pause: bool = False,
+        keeps_checkpoints: bool = False,
     ) -> None:
         power = config.durability == "power"
         opened = WalFiles.open(folder / LOG_FOLDER, Boot(boot_id(), power, cluster, name), level)
@@ -141,6 +142,7 @@ class LogShell:
             wake_submits=WAKE_SUBMITS,
             log_bytes=config.wal_max_bytes,
             tail_bytes=config.wal_kept_bytes // groups,
+            keeps_checkpoints=keeps_checkpoints,
         )
         now = loop.time()
         self.machine = Replication(

@@ -201,6 +201,8 @@ class Replication:
             self._changed(worker.report(message))
             if replica := self.host.replicas.get(group):
                 replica.snapshot_op = message.snapshot_op
+                is_failing = bool(message.checkpoint_error)
+                replica.checkpointed(message.checkpoint_era, message.checkpoint_op, is_failing=is_failing)
             if message.is_loading:
                 self._detach_loading(worker, now)
             if message.clock is not None and self.workers.clocks is not None:
@@ -299,10 +301,25 @@ class Replication:
         if isinstance(message, Role) and message.grant and self.workers.clocks is not None:
             message = replace(message, clock=self.workers.clocks.start())
         if isinstance(message, Role):
-            row = self._rows.get(GroupId(message.group))
-            is_needed = self.workers.doubts_archive or message.group in self.workers.unarchived
-            message = replace(message, needs_checkpoint=is_needed, is_trimmed=bool(row and row.base))
+            message = self._with_checkpoint_needs(message, worker)
         self._effects.append(SendToProcess(worker.identity, message))
+
+    def _with_checkpoint_needs(self, role: Role, worker: WorkerProcess) -> Role:
+        replica = self.host.replicas.get(GroupId(role.group))
+        if replica is None:
+            return role
+        timing = self.host.timing
+        # A checkpoint then writes no more bytes than the log has, unless the log's limit is in the way.
+        long_bytes = max(timing.checkpoint_bytes, worker.state_bytes)
+        long_bytes = min(long_bytes, timing.log_bytes // 4 // len(self.host.replicas))
+        return replace(
+            role,
+            needs_checkpoint=self.workers.doubts_archive or role.group in self.workers.unarchived,
+            is_trimmed=replica.log.base > 0,
+            keeps_checkpoint=timing.keeps_checkpoints,
+            base=replica.log.base,
+            is_log_long=replica.log.payload_bytes >= long_bytes,
+        )
 
     def exited(self, pid: int, now: float) -> None:
         """Handle a worker's exit. If it was a primary's, commit a record of what it was running."""

@@ -24,11 +24,16 @@ DOWN: Final[frozenset[ProcessStateName]] = frozenset({"stopped", "failed", "back
 """The states of a ProcessRecord whose process is not running."""
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
-REPORTED_FIELDS = tuple(
-    name
-    for name in WorkerReport.__struct_fields__
-    if name not in ("group", "is_loading", "clock", "snapshot_op")
+LOCAL_FIELDS = (
+    "group",
+    "is_loading",
+    "clock",
+    "snapshot_op",
+    "checkpoint_era",
+    "checkpoint_op",
+    "state_bytes",
 )
+REPORTED_FIELDS = tuple(name for name in WorkerReport.__struct_fields__ if name not in LOCAL_FIELDS)
 """The fields that are copied from a `WorkerReport` to the fields of the same names in a `WorkerRecord`."""
 
 
@@ -55,6 +60,7 @@ class WorkerProcess(Struct):
     record: WorkerRecord
     """Built from its last report. `WorkerProcesses.records` completes it for publication."""
     reports: int = 0
+    state_bytes: int = 0
     attempt: int = 0
     """The `Attach.attempt` that its replica has processed."""
     grant: int = 0
@@ -74,6 +80,7 @@ class WorkerProcess(Struct):
         for firsts in filter(None, (message.groups, message.reserved)):
             Groups(tuple(firsts))
         self.reports += 1
+        self.state_bytes = message.state_bytes
         before = self.record
         values = {name: getattr(message, name) for name in REPORTED_FIELDS}
         values.update(
@@ -226,4 +233,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb, record.backlogs,
         record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
         record.rejected, record.is_refilling, record.has_checkpoint, record.is_busy, record.hot_spot,
+        record.checkpoint_error,
     )  # fmt: skip

@@ -1,7 +1,10 @@
-"""Writes a worker's checkpoint while the archive cannot restore its group, and deletes it afterwards.
+"""Writes, renews and deletes a worker's checkpoint.
 
-Invariant: an intact checkpoint is deleted only once another replaces it, or the archive has a later op. Until
-then the log keeps every entry after it, so one checkpoint lasts for a whole outage.
+If the archive is on one of the cluster's machines, there is always a checkpoint, and the log is trimmed only
+up to it. Otherwise there is one while the archive cannot restore the group. The log is not trimmed meanwhile,
+so one checkpoint lasts for a whole outage.
+
+Invariant: an intact checkpoint is deleted only once another replaces it, or the archive has a later op.
 """
 
 from __future__ import annotations
@@ -21,6 +24,11 @@ from partition.archive.sql import statements
 DELAY_S: Final = 3.0
 """A restart of PostgreSQL is usually over by then."""
 RETRY_S: Final = 20.0
+MAX_AGE_S: Final = 86_400.0
+"""Limits how long a checkpoint keeps erased players, and how long damage to it can go unnoticed."""
+OVERLAP_S: Final = 60.0
+"""How long the previous checkpoint stays. With `durability = "process"`, a power failure can cut the log back
+to before the new one, until the kernel has flushed the log."""
 POLL_INTERVAL_S: Final = 0.01
 
 TakeSnapshot = Callable[[Callable[[int, Iterable[Image]], None]], None]
@@ -33,17 +41,31 @@ def _in_thread(work: Callable[[], None]) -> None:
     threading.Thread(target=work, name="checkpoint", daemon=True).start()
 
 
+def _is_current(checkpoint: Checkpoint, role: Role) -> bool:
+    """Whether the log continues a checkpoint, and will not be trimmed past it."""
+    if checkpoint.era != role.era:
+        return checkpoint.era > role.era  # `recover` has just begun an era, which this worker does not know
+    if role.keeps_checkpoint:
+        return checkpoint.op >= role.base
+    return checkpoint.op >= role.archived
+
+
 class Checkpointer:
-    """`is_saved` says whether the node has an intact checkpoint that its log continues."""
+    """`saved` is the intact checkpoint that the log continues. `error` says why the last write failed."""
 
     def __init__(
         self, node_dir: Path, group: int, run: Callable[[Callable[[], None]], None] = _in_thread
     ) -> None:
-        self.is_saved = False
+        self.saved: Checkpoint | None = None
+        self.error = ""
         self._node_dir = node_dir
         self._group = group
         self._run = run
         self._write_at = inf
+        self._written_at = -inf
+        self._is_outdated = True
+        """A checkpoint of an earlier process counts as outdated, because its age and plugins are unknown."""
+        self._now = 0.0
         self._is_busy = False
         self._may_have_files = True
         self._intact: tuple[int, ...] | None = None
@@ -51,29 +73,56 @@ class Checkpointer:
         self._verified: tuple[int, ...] | None = None
         """That of the last file that it has tried to verify."""
 
+    def mark_outdated(self) -> None:
+        """Have a checkpoint that is always kept renewed soon."""
+        self._is_outdated = True
+
     def update(self, role: Role, take_snapshot: TakeSnapshot | None, now: float) -> None:
         """Call this about once a second. `take_snapshot` is None while no state of this era is loaded."""
+        self._now = now
         if self._is_busy:
             return
         stored = stored_checkpoints(self._node_dir, self._group) if self._may_have_files else []
-        # A later era is one that `recover` has just begun, and that this worker has yet to learn of.
-        is_current = bool(stored) and (stored[-1].era, stored[-1].op) >= (role.era, role.archived)
-        fingerprint = stored[-1].fingerprint() if is_current else ()
-        self.is_saved = bool(fingerprint) and fingerprint == self._intact
-        if fingerprint and fingerprint not in (self._intact, self._verified):
+        newest = stored[-1] if stored and _is_current(stored[-1], role) else None
+        fingerprint = newest.fingerprint() if newest else ()
+        self.saved = newest if fingerprint == self._intact else None
+        if newest and fingerprint not in ((), self._intact, self._verified):
             self._verified = fingerprint
-            self._start(lambda: self._verify(stored[-1]))
-        elif self.is_saved or take_snapshot is None:
+            self._start(lambda: self._verify(newest))
+            return
+        if take_snapshot is None:
             self._write_at = inf
-        elif not role.needs_checkpoint:
-            self._write_at = inf
-            if self._may_have_files and role.attached and not is_current:
-                self._may_have_files = False
-                self._start(lambda: remove_checkpoints(self._node_dir, self._group))
-        elif self._write_at == inf:
-            self._write_at = now + DELAY_S
-        elif now >= self._write_at:
-            self._write_at = now + RETRY_S
+            return
+        if self._is_due(role):
+            self._write_in_time(role, take_snapshot)
+            return
+        self._write_at, self.error = inf, ""
+        if not role.attached:
+            return
+        if newest is None and self._may_have_files:
+            self._may_have_files = False
+            self._start(lambda: remove_checkpoints(self._node_dir, self._group))
+        elif len(stored) > 1 and not self._is_outdated and now >= self._written_at + OVERLAP_S:
+            self._start(lambda: remove_checkpoints(self._node_dir, self._group, keep=stored[-1:]))
+
+    def _is_due(self, role: Role) -> bool:
+        if self.saved is None:
+            return role.keeps_checkpoint or role.needs_checkpoint
+        # During an outage, a start from a newer checkpoint would skip changes that the history lacks.
+        if role.needs_checkpoint or not role.keeps_checkpoint:
+            return False
+        if self.saved.op > role.commit:
+            return False  # the log is catching up, or awaits `recover`, which may need the previous one
+        if self._is_outdated or self._now >= self._written_at + MAX_AGE_S:
+            return True
+        holds_log_back = self.saved.op == role.base < role.archived
+        return holds_log_back and role.is_log_long
+
+    def _write_in_time(self, role: Role, take_snapshot: TakeSnapshot) -> None:
+        if self._write_at == inf:
+            self._write_at = self._now if role.keeps_checkpoint else self._now + DELAY_S
+        if self._now >= self._write_at:
+            self._write_at = self._now + RETRY_S
             take_snapshot(lambda op, images: self._save(role, op, images))
 
     async def save_now(self, role: Role, take_snapshot: TakeSnapshot) -> None:
@@ -89,21 +138,34 @@ class Checkpointer:
     def _verify(self, checkpoint: Checkpoint) -> None:
         for _ in checkpoint.read():
             pass
-        self._intact, self.is_saved = self._verified, True
+        self._intact, self.saved = self._verified, checkpoint
 
     def _save(self, role: Role, op: int, images: Iterable[Image]) -> None:
-        checkpoint = Checkpoint(self._node_dir, self._group, role.era, op)
-
-        def write() -> None:
-            checkpoint.write(statements(images))
-            self._intact = checkpoint.fingerprint()
-            remove_checkpoints(self._node_dir, self._group, keep=checkpoint)
-            log.info("checkpoint.written", op=op)
-
         # A primary without a majority answers all requests for a snapshot together, once it can commit.
-        if op and op >= role.archived and not self._is_busy:
-            self._may_have_files = True
-            self._start(write)
+        if self._is_busy:
+            return
+        saved_op = self.saved.op if self.saved else 0
+        if not op or op < role.archived or op < saved_op:
+            self._write_at = self._now  # the worker is still replaying the log
+            return
+        checkpoint = Checkpoint(self._node_dir, self._group, role.era, op)
+        self._may_have_files, self._is_outdated = True, False
+        self._start(lambda: self._write(checkpoint, images, role))
+
+    def _write(self, checkpoint: Checkpoint, images: Iterable[Image], role: Role) -> None:
+        previous = [self.saved] if self.saved else []
+        stored = stored_checkpoints(self._node_dir, self._group)
+        usable = [each for each in stored if each.op >= role.base or each.era != role.era]
+        remove_checkpoints(self._node_dir, self._group, keep=usable)  # first, to free their space
+        try:
+            checkpoint.write(statements(images))
+        except OSError as error:
+            self.error, self._is_outdated = error.strerror or type(error).__name__, True
+            raise
+        self._intact, self.saved, self.error = checkpoint.fingerprint(), checkpoint, ""
+        self._written_at, self._write_at = self._now, inf
+        remove_checkpoints(self._node_dir, self._group, keep=[checkpoint, *previous])
+        log.info("checkpoint.written", op=checkpoint.op)
 
     def _start(self, work: Callable[[], None]) -> None:
         def run() -> None:

@@ -11,6 +11,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.cluster.messages.routes import StatusRow
 from connserver.protocol.ids import format_oid
+from connserver.storage.checkpoints import IMAGE_HEADER_BYTES
 from connserver.util.quantities import counted
 from partition.features.transactions.waits import describe_waits
 from partition.group import Group
@@ -46,6 +47,7 @@ def report(
         storage, storage_error = state.archive_state, state.problem
     else:
         storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
+    checkpoint = state.checkpointer.saved
     applied = backup.applied if backup else 0
     failing = primary.group.dispatcher.failing() if primary else []
     slow = active.workload.slow() if active else []
@@ -72,7 +74,11 @@ def report(
         rejected=primary.group.rejections.broken_methods() if primary else [],
         is_refilling=bool(primary and archive and backup and archive.archived_op < backup.archived),
         snapshot_op=primary.snapshot_op if primary else 0,
-        has_checkpoint=state.checkpointer.is_saved,
+        has_checkpoint=checkpoint is not None,
+        checkpoint_era=checkpoint.era if checkpoint else 0,
+        checkpoint_op=checkpoint.op if checkpoint else 0,
+        checkpoint_error=state.checkpointer.error,
+        state_bytes=backup.store.size + IMAGE_HEADER_BYTES * len(backup.store) if backup else 0,
         missing=active.delivery.missing if active else [],
         full_mb=full_mb,
         slow=[{**row} for row in slow],

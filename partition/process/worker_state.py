@@ -35,6 +35,7 @@ from partition.process.load_progress import LoadProgress
 from partition.process.reclaimer import Reclaimer
 from partition.process.state_loading import LoadedState, StateLoader
 from partition.serving.backup import Backup
+from partition.versions.plugin_set import PLUGIN_SET_KIND
 
 EXIT_QUERY_TIMEOUT_S = 1.5
 """Leaves most of a stopping worker's time for the checkpoint."""
@@ -105,30 +106,46 @@ class WorkerState:
             checkpoints=lambda: stored_checkpoints(node_dir, group),
         )
         self.checkpointer = Checkpointer(node_dir, group)
+        self._plugin_set: list[Image] = []
 
     def protect(self, role: Role) -> None:
-        """Keep a checkpoint while the archive is unusable, and follow a replacement of the database."""
+        """Keep the checkpoint up to date, and follow a replacement of the database."""
         access, current = self._access, stored_replacement(self._config)
         if (database := (current.dsn or access.dsn, current.rank)) != (access.dsn, access.rank):
             access.dsn, access.rank = database
             if self.archiver is not None:
                 self.archiver.wake()
+        if role.keeps_checkpoint and self.backup is not None:
+            self._follow_plugin_set(self.backup.store)
         is_loaded = self.backup is not None and self.backup.era == role.era
         self.checkpointer.update(role, self._snapshot if is_loaded else None, self._loop.time())
 
-    async def protect_before_exit(self, role: Role) -> None:
-        """Write a checkpoint, unless a new connection shows that the archive can restore the group.
+    def _follow_plugin_set(self, store: Store) -> None:
+        """A start from a checkpoint first loads its plugins, and replaced ones may no longer be loadable."""
+        plugin_set = list(store.images(PLUGIN_SET_KIND))
+        if plugin_set != self._plugin_set:
+            self._plugin_set = plugin_set
+            self.checkpointer.mark_outdated()
 
-        A signal cannot be refused, and may come before any process has noticed that the database is lost.
-        """
-        if not role.is_trimmed or self.backup is None or self.backup.era != role.era:
+    async def protect_before_exit(self, role: Role) -> None:
+        """Write a checkpoint if the next start may need one. A signal cannot be refused."""
+        if self.backup is None or self.backup.era != role.era:
             return
-        with suppress(StorageError, TimeoutError):
+        if role.keeps_checkpoint:
+            is_needed = self.checkpointer.saved is None
+        else:
+            is_needed = role.is_trimmed and not await self._is_archived(role)
+        if is_needed:
+            await self.checkpointer.save_now(role, self._snapshot)
+
+    async def _is_archived(self, role: Role) -> bool:
+        """Ask over a new connection, because no process may have noticed yet that the database is lost."""
+        try:
             query = asyncio.to_thread(archived_group, self._access, self._group)
             archived = await asyncio.wait_for(query, EXIT_QUERY_TIMEOUT_S)
-            if archived.op >= role.archived and archived.owner.cluster_id == self._access.cluster_id:
-                return
-        await self.checkpointer.save_now(role, self._snapshot)
+        except (StorageError, TimeoutError):
+            return False
+        return archived.op >= role.archived and archived.owner.cluster_id == self._access.cluster_id
 
     def _snapshot(self, on_snapshot: Callable[[int, Iterable[Image]], None]) -> None:
         if self._take_snapshot is not None:

@@ -40,6 +40,8 @@ def test_a_second_failure_during_the_switch(tmp_path, seed, moment, fault):
 def test_a_database_that_the_workers_need_is_not_given_up(tmp_path):
     with FailoverWorld(1).playing(tmp_path) as world:
         world.power_off(*world.nodes)
+        for checkpoint in tmp_path.glob("*/checkpoints/*"):
+            checkpoint.unlink()
         world.power_on("n2", "n3")
         world.run_until(world.now + 5 * SILENCE_S)
     assert [*world.databases] == [FIRST.rank]

@@ -15,6 +15,7 @@ from tests.support import shared
 
 QUICK_SUITE = frozenset(
     {
+        "checkpoint-failed",
         "disk-filling",
         "gateway-busy",
         "group-busy",

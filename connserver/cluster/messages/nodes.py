@@ -171,6 +171,7 @@ class WorkerRecord(Row):
     * `missing`: the groups whose primaries do not answer it.
     * `busy_percent`, `is_busy`: a primary's utilization; see `connserver.runtime.utilization`.
     * `hot_spot`: describes the one room, object or zone that causes most of its load, or is "".
+    * `checkpoint_error`: why it has failed to write a checkpoint that it needs, or "".
     """
 
     group: Number
@@ -203,6 +204,7 @@ class WorkerRecord(Row):
     busy_percent: Number | None = None
     is_busy: bool = False
     hot_spot: Text = ""
+    checkpoint_error: Text = ""
 
 
 class AlertRecord(Row):

@@ -57,6 +57,9 @@ class Role(Row, tag=31):
     * `clock`: the cluster's clock, if there is a grant.
     * `needs_checkpoint`: the archive cannot restore the group.
     * `is_trimmed`: the log alone cannot restore it.
+    * `keeps_checkpoint`: the log is trimmed only up to the node's checkpoint, so one is always needed.
+    * `base`: the op up to which the log is trimmed.
+    * `is_log_long`: the log is long enough to justify a newer checkpoint.
 
     A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
     a new process if it has executed beyond that op.
@@ -76,13 +79,17 @@ class Role(Row, tag=31):
     clock: ClockReading | None = None
     needs_checkpoint: bool = False
     is_trimmed: bool = False
+    keeps_checkpoint: bool = False
+    base: int = 0
+    is_log_long: bool = False
 
 
 class WorkerReport(Row, tag=32):
     """Sent by a worker once a second, for `status` and alerts.
 
     `is_loading` is true until the worker has loaded its state. A primary sends its `clock`, for the world
-    time, and any `snapshot_op` whose commit a snapshot awaits.
+    time, and any `snapshot_op` whose commit a snapshot awaits. `checkpoint_era` and `checkpoint_op` identify
+    the node's intact checkpoint, and `state_bytes` is the approximate size of a new one before compression.
     `nodes.WorkerRecord` describes the other fields, which the gossip process copies by name.
     """
 
@@ -115,6 +122,10 @@ class WorkerReport(Row, tag=32):
     busy_percent: Number | None = None
     is_busy: bool = False
     hot_spot: str = ""
+    checkpoint_error: str = ""
+    checkpoint_era: Number = 0
+    checkpoint_op: Number = 0
+    state_bytes: Number = 0
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

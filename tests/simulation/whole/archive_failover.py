@@ -6,6 +6,7 @@ Gossip, workers and checkpoints are real. Each generation has its own simulated 
 from __future__ import annotations
 
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import permutations
 from unittest.mock import patch
@@ -37,8 +38,11 @@ class FailoverWorld(WholeWorld):
         for node in self.whole_nodes:
             node.archive = StartupArchive(FIRST, fails_over=True)
 
+    def draw_timing(self, rng):
+        return replace(super().draw_timing(rng), keeps_checkpoints=True, checkpoint_bytes=0)
+
     @contextmanager
-    def playing(self, folder):
+    def playing(self, folder, steps=60):
         """Start with trimmed logs. At the end, heal everything, and check all data and the archive."""
         patches = (
             (archive_choice, "SILENCE_S", SILENCE_S),
@@ -54,7 +58,7 @@ class FailoverWorld(WholeWorld):
             self.heal()
             self._supervise()
             self.run_until(2.0)
-            arrive(self, self.bots, 60)
+            arrive(self, self.bots, steps)
             self.until(
                 lambda: all(each.log.base for node in self.whole_nodes for each in node.set.replicas.values())
             )
@@ -73,6 +77,21 @@ class FailoverWorld(WholeWorld):
         self.off.update(names)
         for name in names:
             self.kill(self.nodes[name], "power_loss")
+
+    def shut_down(self, *names):
+        """Stop the workers gracefully, and then their machines."""
+        seats = [seat for name in names for seat in self.nodes[name].seats.values()]
+        running = [(seat.process, seat.worker) for seat in seats if seat.process and seat.process.alive]
+        for process, worker in running:
+            process.run(partial(worker._stop, "a signal", 0))
+        self.until(lambda: not any(process.alive for process, _ in running))
+        self.crash(*names)
+
+    def crash(self, *names):
+        """Kill all processes. Unlike after `power_off`, the machines refuse connections."""
+        self.off.update(names)
+        for name in names:
+            self.kill(self.nodes[name], "node")
 
     def power_on(self, *names):
         self.off.difference_update(names)

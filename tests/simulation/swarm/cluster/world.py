@@ -10,6 +10,7 @@ from random import Random
 from connserver.config.schema import NodeConfig
 from connserver.protocol import records
 from connserver.runtime.process import ProcessOptions
+from gossip.consensus.replica_state import ReplicaTiming
 from tests.simulation.swarm.plans import Plan
 from tests.simulation.swarm.releases import folder_of
 from tests.simulation.whole.seats import Seat
@@ -71,6 +72,11 @@ class SwarmWorld(WholeWorld):
 
     def draw_alone(self, random: Random) -> bool:
         return self.plan.nodes == 1
+
+    def draw_timing(self, rng: Random) -> ReplicaTiming:
+        """Half of the three-node clusters always keep checkpoints, as with a shared embedded database."""
+        keeps_checkpoints = self.plan.nodes > 1 and self.plan.seed % 2 == 1
+        return replace(super().draw_timing(rng), keeps_checkpoints=keeps_checkpoints, checkpoint_bytes=0)
 
     def running_seats(self) -> Iterator[Seat]:
         for node in self.whole_nodes:

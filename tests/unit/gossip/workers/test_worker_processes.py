@@ -176,6 +176,7 @@ def test_every_field_of_a_report_reaches_the_record() -> None:
     samples = {bool: True, int: 7, type(None): 7, str: "x", list: [{"name": "x"}]}
     defaults = asdict(WorkerReport(0, 0, 0, "", ""))
     del defaults["group"], defaults["is_loading"], defaults["clock"], defaults["snapshot_op"]
+    del defaults["checkpoint_era"], defaults["checkpoint_op"], defaults["state_bytes"]
     values = {name: samples[type(default)] for name, default in defaults.items()}
     values |= {"groups": [0, 100], "reserved": [0, 50, 100]}
     values["waits"] = [WaitRecord("lent", "x", "player", "trade.buy", 1, 3, 0)]
