@@ -36,7 +36,7 @@ from connserver.runtime.free_space import DISK_FULL, free_memory
 from connserver.runtime.process import abort_with_traceback
 from connserver.runtime.timers import CoalescedTimers
 from connserver.storage.checkpoints import carry_into_era, remove_checkpoints, stored_checkpoints
-from connserver.system import boot_clock_ns, boot_id, is_suspended
+from connserver.system import boot_clock_ns, boot_id, cpu_wait, is_suspended
 from gossip.consensus.protocol import ConfigId, LogDiscarded, Publish, ReplicaNodes, SendTo, Write
 from gossip.consensus.records import Boot
 from gossip.consensus.replica import ReplicaStatus
@@ -49,6 +49,7 @@ from gossip.workers.entry_batches import BATCH_S, EntryBatches
 from gossip.workers.exit_watch import ExitWatch
 from gossip.workers.hang_detection import (
     CHECK_INTERVAL_S,
+    HANG_TIMEOUT_S,
     LOOP_CHECK_INTERVAL_S,
     LOOP_TIMEOUT_S,
     HangDetection,
@@ -80,6 +81,11 @@ MAKE_ROOM = (
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log)
+
+
+def _cpu_wait_s(pid: int) -> float:
+    seconds, _ = cpu_wait(pid)
+    return seconds
 
 
 class LogOwner(Protocol):
@@ -162,8 +168,9 @@ class LogShell:
         # Rule 12: the previous process's leases end before this one sends anything.
         revoke_leases(folder)
         self._notes: dict[int, ActivityReader] = {}
-        self._hangs = HangDetection(now, inf) if workers_may_pause else HangDetection(now)
-        self._blocked_loops = HangDetection(now, LOOP_TIMEOUT_S, 2 * LOOP_CHECK_INTERVAL_S)
+        hang_s = inf if workers_may_pause else HANG_TIMEOUT_S
+        self._hangs = HangDetection(now, hang_s, cpu_wait_s=_cpu_wait_s)
+        self._blocked_loops = HangDetection(now, LOOP_TIMEOUT_S, 2 * LOOP_CHECK_INTERVAL_S, _cpu_wait_s)
         self._hanging: dict[int, Source | None] = {}
         """By group: the cause of the hang for which its worker is being aborted."""
         self._exits = ExitWatch(loop, self._exited)

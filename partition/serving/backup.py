@@ -18,9 +18,6 @@ from partition.objects.tables.image_tables import ImageSnapshot
 from partition.serving.entry_encoding import causes_of, decode_entry
 from partition.serving.retained_outputs import RetainedOutputs
 
-STEP_ENTRIES = 64
-"""The number of entries between two progress reports: a few milliseconds of work."""
-
 
 class Archive(Protocol):
     """The part of the archiver that a backup uses."""
@@ -79,7 +76,7 @@ class Backup:
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
         """Apply committed entries. Return False if earlier ones are missing.
 
-        Raises ValueError if an entry cannot be decoded. `step` is called periodically to report progress.
+        Raises ValueError if an entry cannot be decoded. `step` reports progress, before each entry.
         """
         if message.era != self.era:
             return True
@@ -87,8 +84,7 @@ class Backup:
         if message.first_op > self.received + 1:
             return False
         for op, payload in enumerate(message.payloads, start=message.first_op):
-            if op % STEP_ENTRIES == 0:
-                step()
+            step()
             if op > self.after:
                 self._apply(op, payload)
                 self.after = op

@@ -105,6 +105,13 @@ def test_a_worker_with_progress_is_not_reported(story: Story) -> None:
     raise AssertionError("never found")
 
 
+@pytest.mark.parametrize(("waiting_share", "found_after_s"), [(0.0, 2.0), (0.875, 9.0), (1.0, 22.0)])
+def test_waiting_for_a_cpu_core_extends_the_timeout(story: Story, waiting_share, found_after_s) -> None:
+    story.machine = HangDetection(story.now, cpu_wait_s=lambda pid: waiting_share * story.now)
+    story.check()
+    assert story.first_found(60.0) == found_after_s
+
+
 def run_checks(folder: Path, times: Iterable[float], attached: dict[int, Mock]) -> Mock:
     shell = Mock(_folder=folder, _hangs=HangDetection(0), _hanging={}, workers=Mock(attached=attached))
     shell._blocked_loops = HangDetection(0, 8, 4)

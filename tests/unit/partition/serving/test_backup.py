@@ -14,7 +14,7 @@ from partition.features.dispatcher import Dispatcher
 from partition.kernel.suspects import SUSPECT, Suspects
 from partition.loading.assembly import assemble
 from partition.objects.store import Store
-from partition.serving.backup import STEP_ENTRIES, Backup
+from partition.serving.backup import Backup
 
 FIRST = 16_384
 
@@ -147,12 +147,12 @@ def test_other_messages_than_entries_are_refused() -> None:
         backup.deliver(Deliver(1, 1, 1, [encode(Attach(1, 2, "", 0, 0, 0, 0))]))
 
 
-def test_applying_many_entries_reports_progress() -> None:
-    """Else a worker that applies a long log would be taken for hanging, on one node after the other."""
+def test_each_entry_reports_progress() -> None:
+    """Else a worker that applies large entries would be taken for hanging, on one node after the other."""
     backup, _ = started(10)
     steps: list[int] = []
-    assert backup.deliver(entries(11, 10 + 4 * STEP_ENTRIES), lambda: steps.append(backup.applied))
-    assert len(steps) == 4 and steps == sorted(set(steps))
+    assert backup.deliver(entries(11, 14), lambda: steps.append(backup.applied))
+    assert steps == [10, 11, 12, 13]
 
 
 def test_a_previous_primary_applies_entries_with_a_newer_schema() -> None:
