@@ -622,7 +622,8 @@ class Worker:
 
     def _report(self) -> WorkerReport:
         self._state.reclaimer.check_growth()
-        self._state.protect(self._role)
+        if not self._stopping:  # a stopped primary's objects can have uncommitted changes
+            self._state.protect(self._role)
         if self._memory is not None:
             self._memory.measure()
             if self._memory.must_free() and self._state.backup is not None:

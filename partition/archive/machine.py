@@ -394,11 +394,12 @@ class ArchiveMachine:
             # If `demote` came during this write, no later call would end the state "deposed".
             self.active, self._deposed = False, self.active
             self.reports.append(Deposed(row.view, row.era))
-        elif row.archived_op < self.archived:
-            self._go_back(row.archived_op)
         elif not row.archived_op and self._whole is not None and self._whole.op < self.head:
             # A new database begins with the present state, not with a checkpoint and a day of rounds.
-            self._drop_images(WentBack(0))
+            self._whole = None
+            self._go_back(0)
+        elif row.archived_op < self.archived:
+            self._go_back(row.archived_op)
         elif row.archived_op > self.archived:
             # A commit whose reply was lost, or the previous primary, has advanced the archive.
             self._advance(row.archived_op)

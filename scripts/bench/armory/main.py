@@ -32,6 +32,17 @@ def pay(ctx: Context, me: Player, gold: int) -> None:
     me.gold += gold
 
 
+@plugin.method("armory.write_diary")
+def write_diary(ctx: Context, me: Player, size: int) -> None:
+    """Fill the log without adding to the world."""
+    ctx.timer("diary").set(read_diary, after_s=86_400, text=ctx.random.randbytes(size))
+
+
+@plugin.internal
+def read_diary(ctx: Context, me: Player, text: bytes) -> None:
+    me.level += 1
+
+
 @plugin.method("armory.inspect")
 def inspect_all(ctx: Context, me: Player) -> None:
     ctx.each(Thing, inspect, then=inspected)

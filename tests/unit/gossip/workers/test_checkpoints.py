@@ -55,7 +55,7 @@ def test_a_node_that_cannot_write_checkpoints_trims_anyway_and_says_so(mesh, mon
     mesh.run(0.5)
     assert log(mesh).base == 16
     (alert,) = mesh.alerts("n1")
-    assert (alert["name"], alert["about"]) == ("checkpoint-failed", "node:n3")
+    assert alert.startswith("n3 cannot write checkpoints") and "Permission denied" in alert
 
 
 def test_a_log_without_a_worker_waits_until_it_is_half_full(mesh):
