@@ -56,7 +56,9 @@ def without_safe_defaults(config: ClusterConfig) -> ClusterConfig:
 
 def _safe_values(config: ClusterConfig) -> dict[str, str | int]:
     values: dict[str, str | int] = {}
-    if len({node.host for node in config.nodes}) < REDUNDANT_MACHINES:
+    has_few_machines = len({node.host for node in config.nodes}) < REDUNDANT_MACHINES
+    # A recovery from unsynced logs needs the database, and the embedded one may not return with its machine.
+    if has_few_machines or config.shares_embedded:
         values[DURABILITY] = "power"
     if config.local.is_service or config.backup.copy_to:
         values[EVERY_HOURS] = 24

@@ -52,6 +52,7 @@ def service(tmp_path, monkeypatch):
         ("", ("power", 24)),
         (machines(2), ("power", 24)),
         (machines(3), ("process", 24)),
+        (machines(3).replace('storage.dsn = "host=db"', "").replace("true", "false"), ("power", 24)),
         (OPT_OUTS, ("process", 0)),
         ('replication.durability = "power"\nbackup.every_hours = 6\n' + machines(3), ("power", 6)),
     ],
