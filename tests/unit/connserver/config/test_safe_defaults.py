@@ -52,7 +52,6 @@ def service(tmp_path, monkeypatch):
         ("", ("power", 24)),
         (machines(2), ("power", 24)),
         (machines(3), ("process", 24)),
-        (machines(3).replace('storage.dsn = "host=db"', "").replace("true", "false"), ("power", 24)),
         (OPT_OUTS, ("process", 0)),
         ('replication.durability = "power"\nbackup.every_hours = 6\n' + machines(3), ("power", 6)),
     ],
@@ -62,6 +61,11 @@ def test_commands_processes_and_backups_agree_on_a_services_values(tmp_path, tex
     assert values(config) == expected
     assert from_text(to_text(begin_with(config, Locations(config)))) == config
     assert values(load(tmp_path, settings_text(config))) == expected
+
+
+def test_three_machines_that_share_the_embedded_database_sync_their_commits(tmp_path):
+    config = load(tmp_path, machines(3)).with_setting("storage.dsn", "")
+    assert with_safe_defaults(config).replication.durability == "power"
 
 
 def test_other_clusters_have_backups_only_with_a_destination(tmp_path):
