@@ -651,6 +651,12 @@ constexpr int CONNECTIONS_PER_CALL = 32;
 constexpr int SILENCE_MS = 4500;
 constexpr int LIVE_SILENCE_MS = 3000;
 constexpr int LINE_SILENCE_MS = 30000;
+constexpr double SLOW_RTT_S = 1.0;
+constexpr double MAX_RTT_S = 3.5;
+constexpr double RTT_DECAY = 0.05;
+constexpr double REMEASURE_S = 10.0;
+constexpr int UPLOAD_BYTES_PER_S = 2000;
+constexpr int TLS_RECORD_BYTES = 16384;
 constexpr int LIVE_TICK_HZ = 1;
 constexpr int FIRST_PAUSE_MS = 50;
 constexpr int LONGEST_PAUSE_MS = 4000;
@@ -800,11 +806,34 @@ class Events {
   std::deque<Event> buffered_;
 };
 
+/// The round trip that the silence timeout allows for; see "Slow lines" in docs/reference/protocol.md.
+class RoundTrip {
+ public:
+  std::deque<double> pings;  ///< When the unanswered pings of this connection were sent.
+
+  /// It rises at once and falls slowly, because a congested line is fast now and then.
+  double seconds() const { return seconds_; }
+
+  void measure(double sent_at, double now) {
+    const double decayed = seconds_ - RTT_DECAY * (now - measured_at_);
+    seconds_ = std::min(std::max(now - sent_at, decayed), MAX_RTT_S);
+    measured_at_ = now;
+  }
+
+  /// Whether to find out if a slow line has recovered. In a busy room, no silence causes a ping.
+  bool needs_ping(double now) const {
+    return seconds_ > SLOW_RTT_S && pings.empty() && now - measured_at_ >= REMEASURE_S;
+  }
+
+ private:
+  double seconds_ = 0;
+  double measured_at_ = 0;
+};
+
 /// An estimate of the server's clock; see docs/reference/netcode.md, "Clock". Times are in seconds.
 class ServerClock {
  public:
   double rtt() const { return rtt_; }
-  double latest_rtt() const { return samples_.empty() ? 0 : samples_.back().rtt; }
 
   /// Adds a sample. `sent_at` and `now` are local times.
   void sample(double sent_at, double server_time, double now) {
@@ -2124,6 +2153,7 @@ class Client final : public Shared {
     number_ = 0;
     compact_reader_ = {};
     requests_.clear();
+    round_trip_.pings.clear();
     wake_bytes_ = burst_bytes_ = 0;
     for (const auto& [name, room] : rooms_) room->input_methods_.reset(), room->input_calls_ = 0;
     const bool is_url = address().find("://") != std::string::npos;
@@ -2187,7 +2217,7 @@ class Client final : public Shared {
     }
     const int addresses = static_cast<int>(gateways.size());
     // A timeout has been pause enough.
-    const int rounds = checks_ + 1 == CHECKS || (failures_ + 1) % addresses ? 0 : failures_ / addresses;
+    const int rounds = checks_ + 1 >= CHECKS || (failures_ + 1) % addresses ? 0 : failures_ / addresses;
     const int longest = std::min(detail::LONGEST_PAUSE_MS, detail::FIRST_PAUSE_MS << rounds);
     next_at_ = now_ + std::max<Ms>(wait_ms, detail::random() % longest);
     if (++failures_ >= 21 * addresses) failures_ -= addresses;
@@ -2203,8 +2233,7 @@ class Client final : public Shared {
     const bool is_slow = silent_gateways_ >= static_cast<int>(gateways.size());
     const Ms usual_ms = is_live ? detail::LIVE_SILENCE_MS : detail::SILENCE_MS;
     // On a slow line, each check waits for a round trip, or no ping could be answered in time.
-    const Ms slow_line_ms = static_cast<Ms>(CHECKS * server_clock_.latest_rtt() * 1000);
-    silence_ms_ = is_slow ? PATIENT_MS : std::clamp<Ms>(slow_line_ms, usual_ms, PATIENT_MS);
+    silence_ms_ = is_slow ? PATIENT_MS : std::max(usual_ms, detail::ms(CHECKS * round_trip_.seconds()));
     if (is_in_line_) silence_ms_ = detail::LINE_SILENCE_MS;
     checks_ = checks;
     check_at_ = now_ + silence_ms_ / CHECKS;
@@ -2217,12 +2246,37 @@ class Client final : public Shared {
   /// Counts a silent check, and pings or abandons the gateway. Checks are counted instead of elapsed time,
   /// because the application may have been paused.
   void check_silence() {
-    if (checks_ + 1 == CHECKS) {
-      silent_gateways_++;
-      return lost("no answer for " + std::to_string(silence_ms_) + " ms");
+    const int checks = checks_ + 1;
+    const int upload_steps = checks - (CHECKS - 1);
+    if (upload_steps <= 0 || may_be_uploading(upload_steps * silence_ms_ / CHECKS)) {
+      ping();
+      return schedule_check(checks);
     }
-    if (state_ == State::ready) send({{"msg", "ping"}});
-    schedule_check(checks_ + 1);
+    silent_gateways_++;
+    lost("no answer for " + std::to_string(checks * silence_ms_ / CHECKS) + " ms");
+  }
+
+  /// Whether a slow line could need more time until the gateway sees a part of an unanswered call.
+  bool may_be_uploading(Ms waited_ms) {
+    if (state_ != State::ready) return false;
+    for (const CallPtr& call : in_flight()) {
+      auto size = static_cast<std::int64_t>(call->message.json().size());
+      // Only a failed attempt suggests a proxy that holds back whole messages.
+      if (call->sends < 2) size = std::min<std::int64_t>(size, detail::TLS_RECORD_BYTES);
+      if (size > waited_ms * detail::UPLOAD_BYTES_PER_S / 1000) return true;
+    }
+    return false;
+  }
+
+  void ping() {
+    if (state_ != State::ready) return;
+    round_trip_.pings.push_back(clock());
+    send({{"msg", "ping"}});
+  }
+
+  void sample_clock(double sent_at, double server_time, const Value& reply) {
+    round_trip_.measure(sent_at, clock());
+    server_clock_.sample(sent_at, server_time + reply["unix_offset"].number(), clock());
   }
 
   void end(const std::string& error = "session_closed", const std::string& reason = "the client was closed",
@@ -2499,8 +2553,7 @@ class Client final : public Shared {
     const double sent_at = clock();
     if (state_ != State::ready || !server_clock_.poll(sent_at)) return;
     request({{"msg", "time"}}, [this, sent_at](const Value& reply) {
-      if (reply["time"].is_number())
-        server_clock_.sample(sent_at, reply["time"].number() + reply["unix_offset"].number(), clock());
+      if (reply["time"].is_number()) sample_clock(sent_at, reply["time"].number(), reply);
     });
   }
 
@@ -2696,6 +2749,7 @@ class Client final : public Shared {
       room_event(message);
     else if (msg != "keepalive")
       events_.put(message["n"].integer(), msg, detail::without(message, {"msg", "n"}));
+    if (round_trip_.needs_ping(clock())) ping();
   }
 
   void hello_reply(const Value& reply) {
@@ -2706,8 +2760,7 @@ class Client final : public Shared {
     passes_slots_ = reply["line"].truth();
     if (const std::int64_t bytes = reply["wake_bytes"].integer(); bytes > 0 && bytes <= MAX_WAKE_BYTES)
       wake_bytes_ = static_cast<std::size_t>(bytes);
-    if (reply["time_ms"].is_number())
-      server_clock_.sample(*sent_at, reply["time_ms"].number() / 1000 + reply["unix_offset"].number(), clock());
+    if (reply["time_ms"].is_number()) sample_clock(*sent_at, reply["time_ms"].number() / 1000, reply);
   }
 
   void replied(const std::string& msg, const Value& reply) {
@@ -2726,6 +2779,9 @@ class Client final : public Shared {
     }
     if (msg == "hello") {
       hello_reply(reply);
+    } else if (msg == "ping" && !round_trip_.pings.empty()) {
+      round_trip_.measure(round_trip_.pings.front(), clock());
+      round_trip_.pings.pop_front();
     } else if (is_login) {
       login_reply(reply);
     } else if (msg == "logout" && state_ == State::leaving) {
@@ -2750,6 +2806,7 @@ class Client final : public Shared {
   std::int64_t request_count_ = 0;
   std::set<std::string> warned_;  // the methods and errors of rejected inputs
   detail::ServerClock server_clock_;
+  detail::RoundTrip round_trip_;
   std::optional<double> hello_at_;  // when the first hello of this connection was sent, until it is answered
   std::size_t wake_bytes_ = 0;   // 0 if the gateway needs no padding
   std::size_t burst_bytes_ = 0;  // of the messages since the last flush()

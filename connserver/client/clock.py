@@ -23,7 +23,6 @@ class Clock:
 
     def __init__(self) -> None:
         self.rtt = 0.0
-        self.latest_rtt = 0.0
         self.unix_offset = 0.0
         """Unix time minus this clock, which shows world time."""
         self._samples: deque[tuple[float, float]] = deque(maxlen=CLOCK_SAMPLES)
@@ -36,7 +35,6 @@ class Clock:
     def sample(self, sent_at: float, server_time: float, now: float) -> None:
         """Add a sample: a request sent at `sent_at` was answered with `server_time`."""
         round_trip = now - sent_at
-        self.latest_rtt = round_trip
         offset = server_time + round_trip / 2 - now
         self.read(now)
         # The round trip cannot explain such a difference: a clock was set, or the device slept.

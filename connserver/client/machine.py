@@ -3,7 +3,8 @@
 * A session outlives its connections, and can be resumed through any gateway. If it has expired, the client
   logs in again only with `login_again`. State that outlives a connection is in `session`.
 * If a gateway is silent for a few seconds while a reply is pending, the client fails over to the next one.
-  Any received bytes count as activity, so a large or slow reply does not trigger this.
+  Any received bytes count as activity, so a large or slow reply does not trigger this. A slow line and a
+  large call get more time; see "Slow lines" in docs/reference/protocol.md.
 * An idle client pings less often the longer it has been idle, until the gateway's `keepalive` messages
   arrive first and make pings unnecessary.
 * A login in the waiting line has no timeout. The client only watches for the gateway's heartbeats.
@@ -34,8 +35,15 @@ from connserver.client.effects import (
 from connserver.client.events import LoggedInAgain, TurnedAway
 from connserver.client.reading import error_of, integer, number, text
 from connserver.client.room import Room
+from connserver.client.round_trip import RoundTrip
 from connserver.client.session import RETRYABLE, Session
-from connserver.client_constants import LINE_SILENCE_MS, SLOW_TOKEN_MS, TOKEN_WAIT_MS
+from connserver.client_constants import (
+    LINE_SILENCE_MS,
+    SLOW_TOKEN_MS,
+    TLS_RECORD_BYTES,
+    TOKEN_WAIT_MS,
+    UPLOAD_BYTES_PER_S,
+)
 from connserver.errors import SessionClosed, SessionExpired, SessionKicked, SessionReplaced
 from connserver.limits import (
     CLIENT_BACKOFF_S,
@@ -48,6 +56,7 @@ from connserver.limits import (
     Limits,
 )
 from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import Message, Value
 
 CLIENT: Final = f"connserver-python/{__version__} any-keys"
@@ -158,6 +167,7 @@ class Machine:
         """Silent checks since the last message."""
         self._silent_gateways = 0
         """Gateways abandoned for silence since the client last caught up with one."""
+        self._round_trip = RoundTrip()
         self._out = session.out
 
     # --- calls from the application -------------------------------------------------------------------------
@@ -304,6 +314,8 @@ class Machine:
             if self._silent_gateways and _shows_caught_up(message) and not any(self._session.calls):
                 self._silent_gateways = 0
             self._record_activity(now)
+            if self._round_trip.needs_ping(now):
+                self._ping(now)
             if self._session.calls.waiting:
                 self._send_due(now)
         return self._take_effects()
@@ -354,8 +366,7 @@ class Machine:
             return max(LINE_SILENCE_MS / 1000, self._fixed_silence_s or 0)
         usual_s = CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S
         # On a slow line, each check waits for a round trip, or no ping could be answered in time.
-        slow_line_s = min(CHECKS * self.clock.latest_rtt, CLIENT_LOGIN_TIMEOUT_S)
-        silence = self._fixed_silence_s or max(usual_s, slow_line_s)
+        silence = self._fixed_silence_s or max(usual_s, CHECKS * self._round_trip.seconds)
         return (
             silence if self._silent_gateways < self._address_count else max(silence, CLIENT_LOGIN_TIMEOUT_S)
         )
@@ -378,12 +389,30 @@ class Machine:
     def _check_silence(self, now: float) -> None:
         """Count a silent check: ping the gateway, or abandon it after the last check."""
         self._silent_checks += 1
-        self._check_at = now + self._silence_s / CHECKS
-        if self._silent_checks == CHECKS:
-            reason = f"no answer for {self._silence_s:g} s"
-            self._silent_gateways += 1
-            self._drop_connection(reason, now)
-        elif self.state is State.READY:
+        step_s = self._silence_s / CHECKS
+        self._check_at = now + step_s
+        upload_steps = self._silent_checks - (CHECKS - 1)
+        if upload_steps <= 0 or self._may_be_uploading(upload_steps * step_s):
+            self._ping(now)
+            return
+        self._silent_gateways += 1
+        self._drop_connection(f"no answer for {self._silent_checks * step_s:.3g} s", now)
+
+    def _may_be_uploading(self, waited_s: float) -> bool:
+        """Whether a slow line could need more time until the gateway sees a part of an unanswered call."""
+        if self.state is not State.READY or self._fixed_silence_s:
+            return False
+        for call in self._session.calls.in_flight.values():
+            size = len(encode(Encoding.JSON, call.message))
+            if call.sends < 2:  # only a failed attempt suggests a proxy that holds back whole messages
+                size = min(size, TLS_RECORD_BYTES)
+            if size > waited_s * UPLOAD_BYTES_PER_S:
+                return True
+        return False
+
+    def _ping(self, now: float) -> None:
+        if self.state is State.READY:
+            self._round_trip.pings.append(now)
             self._send({"msg": "ping"})
 
     # --- connections ----------------------------------------------------------------------------------------
@@ -392,6 +421,7 @@ class Machine:
         self._leave_line(now)
         self.state = State.CONNECTING
         self._attempt += 1
+        self._round_trip.pings.clear()
         self._last_error = ""
         self._wake_bytes = 0
         self._passes_slots = False
@@ -573,6 +603,8 @@ class Machine:
                 self._sample_clock(text(reply, "id"), number(reply, "time"), reply, now)
             case _ if request_id is not None:
                 self._session.input_answered(reply)
+            case "ping" if self._round_trip.pings:
+                self._round_trip.measure(self._round_trip.pings.popleft(), now)
             case "hello" if reply["status"] == 0:
                 self._sample_clock("hello", number(reply, "time_ms") / 1000, reply, now)
                 self._on_hello_reply(reply)
@@ -586,6 +618,7 @@ class Machine:
     def _sample_clock(self, request: str, server_time: float, reply: Message, now: float) -> None:
         sent_at = self._clock_requests.pop(request, None)
         if sent_at is not None and server_time:
+            self._round_trip.measure(sent_at, now)
             self.clock.sample(sent_at, server_time, now)
             self.clock.unix_offset = number(reply, "unix_offset")
 

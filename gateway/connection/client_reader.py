@@ -175,6 +175,8 @@ class ClientReader:
                     return
                 if self._machine.state is ConnectionState.HTTP:
                     self._gateway.http.connections.discard(self._machine.number)
+                if self._framer.is_websocket:
+                    # On a slow line, the handshakes would use up the time for the login.
                     self._machine.answered(now)
                 self._owner.perform(self._machine.detected(event.encoding))
             case Send() if not self._machine.backlog:

@@ -213,7 +213,7 @@ class ConnectionMachine:
         self._step("asked")
 
     def answered(self, now: float) -> None:
-        """Record that the HTTP response is complete, so that the next request can begin."""
+        """Record that the HTTP response is complete, so that the next request or the login can begin."""
         self.is_answering = False
         self._open_since = now
 
@@ -512,7 +512,7 @@ class ConnectionMachine:
     ) -> tuple[list[ConnectionEffect], float]:
         """Return the effects of all deadlines that have passed, and the time of the next one.
 
-        `unfinished`: when an incomplete message began; `refusal`: the error for it. `oldest`: when the oldest
+        `unfinished`: see `Framer.pending_since`; `refusal`: the error for it. `oldest`: when the oldest
         unanswered request was received, or inf. `sent`: the time of the last write. `received`: the time of
         the last read, if the client must answer pings. `is_served`: whether its group has a worker.
         """

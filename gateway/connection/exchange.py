@@ -21,7 +21,7 @@ from gateway.connection import http
 from gateway.connection.origins import Pages
 
 STEP_BYTES: Final = 1_024
-"""A slow upload must deliver at least this many bytes of its body per `message_ms`."""
+"""A slow upload must deliver at least this many bytes of its body or message per `message_ms`."""
 WITHOUT_LENGTH: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 FRAMING_HEADERS: Final = ("content-length", "transfer-encoding")
 """Only this module says where a response ends."""

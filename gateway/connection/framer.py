@@ -2,7 +2,8 @@
 
 A connection goes through stages: a PROXY header if the listener expects one, protocol detection, then either
 a stream of messages, or HTTP requests and perhaps a WebSocket. Nothing is read after a Close. In every stage,
-`pending_since` is the time at which incomplete data began, so that the caller can time it out.
+`pending_since` is the time at which incomplete data began or last made progress, so that the caller can time
+it out.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from connserver.protocol.encodings import Encoding
 from gateway.connection import http, websocket
 from gateway.connection.byte_stream import ByteStream
 from gateway.connection.detection import TLS, DetectedProtocol, detect, policy_file
-from gateway.connection.exchange import Exchange, Refusal
+from gateway.connection.exchange import STEP_BYTES, Exchange, Refusal
 from gateway.connection.forwarded import TrustedProxies, is_same
 from gateway.connection.frames import (
     Close,
@@ -105,6 +106,7 @@ class Framer:
         "_is_local",
         "_lacks_header",
         "_needs_tls",
+        "_pending_bytes",
         "_settings",
         "_stage",
         "_stream",
@@ -137,6 +139,7 @@ class Framer:
         self._exchange: Exchange | None = None  # the request whose body is being received
         self._is_answered = False  # a client of unknown encoding was sent something
         self.pending_since: float | None = None
+        self._pending_bytes = 0  # received after the read in which the incomplete message began
 
     def start_tls(self, problem: str) -> None:
         """Start over after a `StartTls` event. The bytes that follow are decrypted, so they may begin with
@@ -200,7 +203,7 @@ class Framer:
             return None
         payloads = splitter.feed(data)
         if splitter.is_pending:
-            self._note_pending(True, bool(payloads), now)
+            self._note_pending(True, bool(payloads), len(data), now)
         else:
             self.pending_since = None
         return payloads
@@ -214,7 +217,7 @@ class Framer:
             if splitter.overflowed:
                 events.append(too_large(splitter))
                 self._stage = _Stage.CLOSED
-            self._note_pending(splitter.is_pending, bool(payloads), now)
+            self._note_pending(splitter.is_pending, bool(payloads), len(data), now)
             return events
         return self._feed_other(data, now)
 
@@ -238,15 +241,22 @@ class Framer:
                 self._is_answered = True
             elif isinstance(event, Close) or (isinstance(event, Refuse) and event.close):
                 self._stage = _Stage.CLOSED
-        self._note_pending(self._is_pending(), is_complete or self._stage is not stage, now)
+        self._note_pending(self._is_pending(), is_complete or self._stage is not stage, len(data), now)
         return events
 
-    def _note_pending(self, is_pending: bool, is_complete: bool, now: float) -> None:
+    def _note_pending(self, is_pending: bool, is_complete: bool, size: int, now: float) -> None:
         """Update `pending_since`. After something was completed, what is pending now has just begun."""
         if not is_pending:
             self.pending_since = None
         elif is_complete or self.pending_since is None:
             self.pending_since = now
+            self._pending_bytes = 0
+        elif self.encoding is not None and self._pending_bytes < self.message_limit:
+            # Without the limit, pings between a message's fragments would keep it in memory forever.
+            steps = self._pending_bytes // STEP_BYTES
+            self._pending_bytes += size
+            if self._pending_bytes // STEP_BYTES > steps:
+                self.pending_since = now
 
     @property
     def unfinished(self) -> Refuse | None:

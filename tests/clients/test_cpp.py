@@ -16,6 +16,7 @@ from websockets.frames import Frame, Opcode
 from websockets.typing import Subprotocol
 
 from connserver.devtools.scaffold import Game, scaffold
+from tests.clients import slow_lines
 from tests.clients.gems import program_in_readme
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
@@ -104,9 +105,10 @@ def test_a_throwing_callback_and_blocked_storage(tmp_path: Path) -> None:
     assert subprocess.check_output([program], text=True).split() == ["warned", "threw", "threw", "ended"]
 
 
-def test_the_silence_timeout_follows_a_slow_line(tmp_path: Path) -> None:
-    program = compiled(DRIVER.with_name("slow_line.cpp"), tmp_path / "slow_line", "-fno-access-control")
-    assert subprocess.check_output([program], text=True).split() == ["7500", "10000", "4500"]
+def test_slow_lines(tmp_path: Path) -> None:
+    program = compiled(DRIVER.with_name("slow_line.cpp"), tmp_path / "slow_line")
+    for scenario in slow_lines.SCENARIOS:
+        slow_lines.play(scenario, [str(program)])
 
 
 def test_netcode_vectors(driver: str) -> None:

@@ -24,7 +24,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
-from tests.clients import world_scenarios
+from tests.clients import slow_lines, world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.mono import compiled, needs_mono
 from tests.clients.netcode_vectors import check_vectors
@@ -156,8 +156,9 @@ def test_world_scenarios(netcode: list[str]) -> None:
 
 
 @needs_mono
-def test_the_silence_timeout_follows_a_slow_line(netcode: list[str]) -> None:
-    assert printed(netcode, "slow_line") == [4_500, 7_500, 10_000]
+@pytest.mark.parametrize("scenario", slow_lines.SCENARIOS)
+def test_slow_lines(netcode: list[str], scenario: slow_lines.Scenario) -> None:
+    slow_lines.play(scenario, [*netcode, "slow_line"])
 
 
 @needs_mono

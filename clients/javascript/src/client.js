@@ -3,8 +3,8 @@ import { Clock } from "./clock.js";
 import { CompactDecoder } from "./compact.js";
 import {
   CALLS_IN_FLIGHT, CLOSE_KICKED, CLOSE_REPLACED, CONNECTIONS_PER_CALL, FIRST_PAUSE_MS, LINE_SILENCE_MS, LIVE_SILENCE_MS,
-  LIVE_TICK_HZ, LONGEST_PAUSE_MS, MAX_INPUT_BYTES, ROOMS, SAY_OPEN_EVERY_IDS, SILENCE_MS, SLOW_TOKEN_MS, TOKEN_WAIT_MS,
-  UNREAD_EVENTS,
+  LIVE_TICK_HZ, LONGEST_PAUSE_MS, MAX_INPUT_BYTES, MAX_RTT_S, REMEASURE_S, ROOMS, RTT_DECAY, SAY_OPEN_EVERY_IDS,
+  SILENCE_MS, SLOW_RTT_S, SLOW_TOKEN_MS, TLS_RECORD_BYTES, TOKEN_WAIT_MS, UNREAD_EVENTS, UPLOAD_BYTES_PER_S,
 } from "./constants.js";
 import { CallError, SessionOver, errorOf, forCall } from "./errors.js";
 import { Room } from "./room.js";
@@ -79,7 +79,9 @@ export class Client extends Shares {
   #closed = new Promise(done => { this.#close = done; });
   #refusal; #decoder; #clock = new Clock(); #helloAt; #warned = new Set();
   #requests = new Map(); #requestCount = 0;  // id → callback, for requests that end with their connection
-  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #silenceLimitMs; #pings;  // see #scheduleSilenceCheck
+  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #pings;  // see #scheduleSilenceCheck
+  #roundTripS = 0; #measuredAt = 0;  // see #measureRoundTrip
+  #pingTimes;  // when the unanswered pings of this connection were sent
   #awaitsToken; #lateToken; #lateTokenUntil = 0;  // see #fetchToken
   #retryAt = 0;  // no connection is made before this time
   #reachable = new Set(); #isPatient;  // see #fetchRefusal
@@ -221,8 +223,12 @@ export class Client extends Shares {
   #pollClock() {
     const sentAt = localTime();
     if (this.#isReady && this.#clock.poll(sentAt))
-      this.#request({ msg: "time" }, reply =>
-        reply?.time && this.#clock.sample(sentAt, reply.time, localTime(), reply.unix_offset));
+      this.#request({ msg: "time" }, reply => reply?.time && this.#sampleClock(sentAt, reply.time, reply));
+  }
+
+  #sampleClock(sentAt, serverTime, reply) {
+    this.#measureRoundTrip(sentAt);
+    this.#clock.sample(sentAt, serverTime, localTime(), reply.unix_offset);
   }
 
   /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
@@ -332,6 +338,7 @@ export class Client extends Shares {
       this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), this.#openMs);
     this.#setState("connecting");
     this.#lastError = undefined;
+    this.#pingTimes = [];
     this.#parts = "";
     const [url] = this.#urls, socket = new this.#options.WebSocket(url, "connserver.v1.json");
     const ifCurrent = callback => event => { if (socket === this.#socket) callback(event); };
@@ -430,15 +437,13 @@ export class Client extends Shares {
     const slow = this.#silentGateways - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
     const doublings = this.state !== "connecting" ? min(slow, 3) : this.#isPatient ? 4 : 0;
     // On a slow line, each check waits for a round trip, or no ping could be answered in time.
-    const slowLineMs = min(3 * Math.round(this.#clock.latestRtt * 1000), SLOW_NETWORK_MS);
-    const usualMs = max(live ? LIVE_SILENCE_MS : SILENCE_MS, slowLineMs);
+    const usualMs = max(live ? LIVE_SILENCE_MS : SILENCE_MS, 3 * 1000 * this.#roundTripS);
     const lineMs = this.#isInLine ? LINE_SILENCE_MS : 0;
     const limit = max(silenceMs ?? usualMs, lineMs, slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** doublings);
     // an idle client delays the ping by the time it has been idle, up to the keepalive interval
     const time = now();
     const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));
     this.#pings = pings;
-    this.#silenceLimitMs = limit;
     this.#silenceStepMs = ms;
     this.#silentAt = time + ms;
     // This runs for every message, so a timer that is due earlier is left alone, and finds the new deadline when it fires.
@@ -450,14 +455,39 @@ export class Client extends Shares {
     if (left > 0) return this.#setTimer(left, this.#checkSilence, this.#silentAt);
     this.#timerDueAt = Infinity;
     // pings are counted, not time: in a hidden tab this timer may be a minute late
-    if (this.#pings > 1) {
+    if (this.#pings > 1 && !this.#mayBeUploading) {
       // Only a connection that has opened may have needed more time for a download.
       if (this.state !== "connecting" || this.#silentGateways < this.#urls.length) this.#silentGateways++;
-      return this.#lost(`no answer for ${this.#silenceLimitMs} ms`);
+      return this.#lost(`no answer for ${Math.round((this.#pings + 1) * this.#silenceStepMs)} ms`);
     }
-    if (this.#isReady) this.#send({ msg: "ping" });
+    this.#ping();
     this.#scheduleSilenceCheck(this.#pings + 1);
   };
+
+  /** Whether a slow line could need more time until the gateway sees a part of an unanswered call. */
+  get #mayBeUploading() {
+    if (!this.#isReady || this.#options.silenceMs) return false;
+    const uploadedBytes = (this.#pings - 1) * this.#silenceStepMs * (UPLOAD_BYTES_PER_S / 1000);
+    // Only a failed attempt suggests a proxy that holds back whole messages.
+    return some(this.#calls, call => uploadedBytes < bytes(call.text) && (call.sends > 1 || uploadedBytes < TLS_RECORD_BYTES));
+  }
+
+  #ping() {
+    if (!this.#isReady) return;
+    this.#pingTimes.push(localTime());
+    this.#send({ msg: "ping" });
+  }
+
+  /**
+   * Updates the round trip that the silence timeout allows for: docs/reference/protocol.md, "Slow lines". It rises at
+   * once and falls slowly, because a congested line is fast now and then.
+   */
+  #measureRoundTrip(sentAt) {
+    const time = localTime();
+    const decayed = this.#roundTripS - RTT_DECAY * (time - this.#measuredAt);
+    this.#roundTripS = min(max(time - sentAt, decayed), MAX_RTT_S);
+    this.#measuredAt = time;
+  }
 
   #write(text) { if (this.#socket?.readyState === 1) this.#socket.send(text); }
 
@@ -689,7 +719,7 @@ export class Client extends Shares {
     if (!this.#isReady) return;  // it is sent when the session is resumed
     clearTimeout(call.timer);
     call.sends++;
-    if (this.#calls.size < 2) this.#scheduleSilenceCheck();
+    if (this.#calls.size < 2 && !this.#pings) this.#scheduleSilenceCheck();
     this.#sendText(`${(call.text ?? JSON.stringify(call.message, encodeBytes)).slice(0, -1)},"id":${call.id}}`);
   }
 
@@ -828,6 +858,8 @@ export class Client extends Shares {
     if (message.msg !== "ping" && message.msg !== "keepalive") this.#lastTrafficAt = now();
     const hasCaughtUp = message.msg === "ping" || message.msg === "room.shared" && !message.all;
     if (hasCaughtUp && !this.#calls.size && !this.#isLoading) this.#silentGateways = 0;
+    // A slow line may have recovered, and in a busy room no silence causes a ping.
+    if (this.#roundTripS > SLOW_RTT_S && !this.#pingTimes.length && localTime() - this.#measuredAt >= REMEASURE_S) this.#ping();
     if (this.#socket && this.state !== "leaving") this.#scheduleSilenceCheck();
   }
 
@@ -840,6 +872,7 @@ export class Client extends Shares {
       done(reply);
     } else if (reply.limits) this.#helloReply(reply);
     else if (this.state === "entering" && /login|resume/.test(reply.msg)) this.#loginReply(reply);
+    else if (reply.msg === "ping" && this.#pingTimes.length) this.#measureRoundTrip(this.#pingTimes.shift());
     else if (reply.msg === "logout") this.#end("closed");
     else if (reply.msg === "error") this.#lastError = errorOf(reply).message;
   }
@@ -849,7 +882,7 @@ export class Client extends Shares {
     if (this.#helloAt === undefined) return;  // it answers a later hello, which only lists the open calls
     this.#wakeBytes = reply.wake_bytes ?? 0;
     this.#passesSlots = reply.line;
-    if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime(), reply.unix_offset);
+    if (reply.time_ms) this.#sampleClock(this.#helloAt, reply.time_ms / 1000, reply);
     this.#helloAt = undefined;
   }
 

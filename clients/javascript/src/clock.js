@@ -8,14 +8,12 @@ export class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
   #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
-  latestRtt = 0;
   unixOffset = 0;  // Unix time minus this clock, which shows world time
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
   sample(sentAt, serverTime, now, unixOffset = 0) {
     this.unixOffset = unixOffset;
     const rtt = now - sentAt, offset = serverTime + rtt / 2 - now;
-    this.latestRtt = rtt;
     this.read(now);
     // The round trip cannot explain such a difference: one of the clocks was set, or the device slept.
     if (abs(offset - this.#target) > CLOCK_STEP_S + rtt / 2) this.#samples = [];

@@ -1,4 +1,5 @@
 using System;
+using System.Text;
 using System.Threading.Tasks;
 using static ConnServer.ProtocolConstants;
 
@@ -17,6 +18,7 @@ namespace ConnServer
         internal Func<string, int, ISocket> OpenSocket = Connection.OpenSocket;
 
         readonly Random random = new Random();
+        readonly RoundTrip roundTrip = new RoundTrip();
         Connection connection;
         TaskCompletionSource<bool> opening;
         long openUntil;
@@ -121,6 +123,7 @@ namespace ConnServer
         {
             SetState(ClientState.Connecting);
             RecordActivity();
+            roundTrip.Pings.Clear();
             connection = new Connection(OpenSocket(Gateway, address / gateways.Length), LastTimeOf);
         }
 
@@ -196,7 +199,7 @@ namespace ConnServer
             if (silentGateways >= gateways.Length)
                 return PatientMs;
             // On a slow line, each check waits for a round trip, or no ping could be answered in time.
-            long slowLineMs = Math.Min((long)(Checks * serverClock.LatestRtt * 1000), PatientMs);
+            long slowLineMs = (long)(Checks * roundTrip.Seconds * 1000);
             return Math.Max(IsLive() ? LiveSilenceMs : SilenceMs, slowLineMs);
         }
 
@@ -228,17 +231,43 @@ namespace ConnServer
         /// </summary>
         void CheckSilence()
         {
-            long silence = CurrentSilenceMs();
-            checkAt = now + silence / Checks;
-            if (++checks == Checks)
+            long stepMs = CurrentSilenceMs() / Checks;
+            checkAt = now + stepMs;
+            checks++;
+            int uploadSteps = checks - (Checks - 1);
+            if (uploadSteps <= 0 || MayBeUploading(uploadSteps * stepMs))
             {
-                silentGateways++;
-                Lose("no answer for " + silence / 1000.0 + " s");
+                Ping();
+                return;
             }
-            else if (State == ClientState.Ready)
+            silentGateways++;
+            Lose("no answer for " + Math.Round(checks * stepMs / 1000.0, 1) + " s");
+        }
+
+        /// <summary>
+        /// Whether a slow line could need more time until the gateway sees a part of an unanswered call.
+        /// </summary>
+        bool MayBeUploading(long waitedMs)
+        {
+            if (State != ClientState.Ready)
+                return false;
+            foreach (var call in session.Calls.InFlight())
             {
-                connection.Send(new Map { ["msg"] = "ping" });
+                int size = Encoding.UTF8.GetByteCount(call.Text);
+                if (call.Sends < 2)  // only a failed attempt suggests a proxy that holds back whole messages
+                    size = Math.Min(size, TlsRecordBytes);
+                if (size > waitedMs * UploadBytesPerS / 1000)
+                    return true;
             }
+            return false;
+        }
+
+        void Ping()
+        {
+            if (State != ClientState.Ready)
+                return;
+            roundTrip.Pings.Enqueue(Clock());
+            connection.Send(new Map { ["msg"] = "ping" });
         }
 
         void End(Exception error)

@@ -47,8 +47,14 @@ namespace ConnServer
         void RequestTime(double sentAt) => connection.Request(new Map { ["msg"] = "time" }, reply =>
         {
             if (reply.Get("time") is double time)
-                serverClock.Sample(sentAt, time, Clock(), reply.GetNumber("unix_offset"));
+                SampleClock(sentAt, time, reply);
         });
+
+        void SampleClock(double sentAt, double serverTime, Map reply)
+        {
+            roundTrip.Measure(sentAt, Clock());
+            serverClock.Sample(sentAt, serverTime, Clock(), reply.GetNumber("unix_offset"));
+        }
 
         /// <summary>A recent server time, for expanding the short timestamps of a room's compact updates.</summary>
         double LastTimeOf(string name) =>

@@ -112,7 +112,7 @@ namespace ConnServer
             passesSlots = reply.GetFlag("line");
             connection.EnablePadding(reply.GetInteger("wake_bytes"));
             if (reply.Get("time_ms") is double timeMs)
-                serverClock.Sample(helloAt, timeMs / 1000, Clock(), reply.GetNumber("unix_offset"));
+                SampleClock(helloAt, timeMs / 1000, reply);
             helloAt = double.NaN;
         }
 
@@ -295,6 +295,8 @@ namespace ConnServer
             bool hasCaughtUp = name == "ping" || name == "room.shared" && !message.GetFlag("all");
             if (hasCaughtUp && session.Calls.All.Count == 0)
                 silentGateways = 0;
+            if (roundTrip.NeedsPing(Clock()))
+                Ping();
         }
 
         void ReceiveEvent(string name, Map message)
@@ -325,6 +327,10 @@ namespace ConnServer
                     return;
                 silentGateways = 0;
                 session.Answered(call, reply, now);
+            }
+            else if (name == "ping" && roundTrip.Pings.Count > 0)
+            {
+                roundTrip.Measure(roundTrip.Pings.Dequeue(), Clock());
             }
             else if (name == "hello")
             {

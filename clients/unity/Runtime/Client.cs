@@ -266,7 +266,8 @@ namespace ConnServer
             }
         }
 
-        static long Ticks() => Stopwatch.GetTimestamp() / (Stopwatch.Frequency / 1000);
+        /// <summary>A monotonic clock, in milliseconds. Tests replace it.</summary>
+        internal static Func<long> Ticks = () => Stopwatch.GetTimestamp() / (Stopwatch.Frequency / 1000);
 
         /// <summary>
         /// Runs the deferred handler calls. Handlers may call any method. An exception waits for the end of the

@@ -9,6 +9,12 @@ namespace ConnServer
         public const int SilenceMs = 4500;
         public const int LiveSilenceMs = 3000;
         public const int LineSilenceMs = 30000;
+        public const double SlowRttS = 1.0;
+        public const double MaxRttS = 3.5;
+        public const double RttDecay = 0.05;
+        public const double RemeasureS = 10.0;
+        public const int UploadBytesPerS = 2000;
+        public const int TlsRecordBytes = 16384;
         public const int LiveTickHz = 1;
         public const int FirstPauseMs = 50;
         public const int LongestPauseMs = 4000;

@@ -11,7 +11,6 @@ namespace ConnServer
     internal sealed class ServerClock
     {
         public double Rtt { get; private set; }
-        public double LatestRtt => rtts.Count > 0 ? rtts[rtts.Count - 1] : 0;
         /// <summary>Unix time minus this clock, which shows world time.</summary>
         public double UnixOffset { get; private set; }
 

@@ -93,18 +93,6 @@ test("updates do not restart the silence timer", async context => {
   assert.equal(timers.mock.callCount(), 0);
 });
 
-test("the silence timeout follows a slow line", async context => {
-  context.mock.timers.enable({ apis: ["setTimeout"] });
-  const slowHello = { get time_ms() { time.now += 2.5; return T * 1000; } };
-  const { client } = await enter(context, {}, slowHello);
-  let waitedMs = 0;
-  for (; client.state === "ready"; waitedMs += 250) {
-    time.now += 0.25;
-    context.mock.timers.tick(250);
-  }
-  assert.equal(waitedMs, 7500);
-});
-
 const frame = (...parts) => Uint8Array.from(Buffer.from(parts.join("").replaceAll(" ", ""), "hex")).buffer;
 const text = value => (0xa0 + Buffer.byteLength(value)).toString(16) + Buffer.from(value).toString("hex");
 const stamp = seconds => `ce${(Math.round(seconds * 1000) % 2 ** 32).toString(16).padStart(8, "0")}`;

@@ -1,6 +1,5 @@
 using System;
 using System.Collections.Generic;
-using System.Reflection;
 using System.Text;
 using System.Threading;
 using ConnServer;
@@ -13,7 +12,7 @@ static class Program
         ["vectors"] = Vectors.Run, ["allocations"] = Allocations.Run, ["time"] = Time, ["clock"] = Clock,
         ["kept"] = KeptResults, ["mistakes"] = Mistakes, ["subscriptions"] = Subscriptions, ["volatile"] = Volatile,
         ["connect"] = Connect, ["worlds"] = WorldScenario.Run, ["slide"] = WorldScenario.Slide,
-        ["world_allocations"] = Allocations.InWorld, ["slow_line"] = SlowLine,
+        ["world_allocations"] = Allocations.InWorld, ["slow_line"] = SlowLine.Run,
     };
 
     static void Main(string[] arguments) => Checks[arguments[0]]();
@@ -63,20 +62,6 @@ static class Program
         FakeGateway.Time = 1.125;
         gateway.Deliver(new Map(request) { ["status"] = 0, ["time"] = 9000 });
         Print(new object[] { request["msg"], gateway.Client.Now(), gateway.Client.Rtt, gateway.Sent.Count });
-    }
-
-    static void SlowLine()
-    {
-        var timeout = typeof(Client).GetMethod("CurrentSilenceMs", BindingFlags.Instance | BindingFlags.NonPublic);
-        foreach (double rtt in new[] { 0.5, 2.5, 4 })
-        {
-            var gateway = new FakeGateway();
-            while (gateway.Sent.Count == 0)
-                gateway.Client.Update();
-            FakeGateway.Time += rtt;
-            gateway.Deliver(new Map { ["msg"] = "hello", ["status"] = 0, ["time_ms"] = 5000 });
-            Print(timeout.Invoke(gateway.Client, null));
-        }
     }
 
     static void KeptResults()

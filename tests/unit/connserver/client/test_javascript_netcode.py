@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.clients import slow_lines
 from tests.clients.floor_cases import TIMES, slanted_bridge, steered_walks
 from tests.clients.world_scenarios import PUSHED, check_results
 
@@ -38,6 +39,11 @@ def test_the_library_produces_the_test_vectors(script: str, vectors: str) -> Non
     expected = json.loads((CLIENTS / vectors).read_text(encoding="utf-8"))
     actual = json.loads(run(script), parse_float=lambda text: pytest.approx(float(text), abs=1e-5))
     assert actual == expected
+
+
+@pytest.mark.parametrize("scenario", slow_lines.SCENARIOS)
+def test_slow_lines(scenario: slow_lines.Scenario) -> None:
+    slow_lines.play(scenario, [str(NODE), "--expose-gc", str(CLIENTS / "javascript/slow_line.mjs")])
 
 
 def test_the_avatar_is_predicted_on_its_floor() -> None:

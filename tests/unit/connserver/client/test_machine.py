@@ -261,18 +261,6 @@ def test_silence_s_bounds_the_silence_of_idle_connections_as_well() -> None:
     assert story.give_up() == 1.5
 
 
-@pytest.mark.parametrize(("rtt_s", "fixed_s", "timeout_s"), [(0.5, None, 4.5), (2.5, None, 7.5), (2.5, 3, 3)])
-def test_the_silence_timeout_follows_a_slow_line(
-    rtt_s: float, fixed_s: float | None, timeout_s: float
-) -> None:
-    story = Story(silence_s=fixed_s)
-    story.take(story.machine.start(story.now))
-    story.take(story.machine.opened(1, story.now))
-    story.now += rtt_s
-    story.hear({"msg": "hello", "status": 0, "time_ms": 5_000})
-    assert story.give_up() == pytest.approx(timeout_s)
-
-
 def test_in_a_live_room_an_idle_client_notices_silence_soon(story: Story) -> None:
     state = {"msg": "room.shared", "room": "quiz", "all": True, "seq": 0, "key": "ann", "set": {}}
     story.hear({**state, "live": True})
@@ -290,7 +278,7 @@ def test_a_client_that_was_blocked_sends_pings_before_it_drops_a_connection(stor
         story.now += busy
         assert story.wait() == [] and story.said() == [{"msg": "ping"}]
     story.hear({"msg": "ping", "status": 0})
-    assert story.machine.deadline == story.now + 5.5
+    assert story.wait() == [] and story.said() == [{"msg": "ping"}]
 
 
 def test_retryable_errors_are_retried_while_patience_lasts() -> None:

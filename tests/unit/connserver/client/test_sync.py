@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import threading
 
 import pytest
@@ -61,6 +62,18 @@ def game(gateway):
 def players(*gone, **scores):
     paths = [["players", key] for key in gone]
     return {"msg": "room.shared", "room": "match", "set": {"players": scores}, "gone": paths}
+
+
+def test_an_unreferenced_room_keeps_its_listeners_and_events(game, gateway):
+    scores = []
+    game.join("match").on("players", lambda change: scores.append(change.value))
+    gc.collect()
+    gateway.push(game, {"msg": "room.message", "room": "match", "seq": 4, "from": "bob"})
+    assert [event.sender for event in game.room("match").events()] == ["bob"]
+    gateway.push(game, players(ann=7), {"msg": "room.left", "room": "match", "reason": "closed"})
+    gc.collect()
+    game.update()
+    assert scores == [7]
 
 
 def test_state_changes_only_in_update(game, gateway):

@@ -196,6 +196,50 @@ def test_the_ping_timeout_is_suspended_while_reading_is_paused() -> None:
     assert world.client.machine.is_closed
 
 
+def upload(world: Waiting, data: bytes, bytes_per_s: int) -> None:
+    for start in range(0, len(data), bytes_per_s):
+        world.client.data_received(data[start : start + bytes_per_s])
+        world.until(world.clock.now + 1)
+
+
+@pytest.mark.parametrize("is_websocket", [False, True])
+@pytest.mark.parametrize(("bytes_per_s", "arrives"), [(2_000, True), (150, True), (90, False)])
+def test_an_upload_may_take_as_long_as_it_makes_progress(
+    is_websocket: bool, bytes_per_s: int, arrives: bool
+) -> None:
+    message = b'{"msg":"save","text":"%s"}' % (b"x" * 60_000)
+    if is_websocket:
+        world = Waiting(30_000, UPGRADE, REQUEST_FRAME)
+        data = b"\x81\xfe" + len(message).to_bytes(2, "big") + bytes(4) + message
+    else:
+        world = Waiting(30_000)
+        data = message + b"\n"
+    for _ in range(2):
+        world.binding.pending.clear()
+        upload(world, data, bytes_per_s)
+        assert bool(world.binding.pending) is arrives
+        assert world.client.machine.is_closed is not arrives
+
+
+def test_control_frames_do_not_keep_an_incomplete_message_forever() -> None:
+    world = Waiting(30_000, UPGRADE, REQUEST_FRAME)
+    first_fragment = b"\x01\x81" + bytes(4) + b"{"
+    long_pong = b"\x8a\xfd" + bytes(4 + 125)
+    upload(world, first_fragment + long_pong * 1_000, 4_000)
+    assert world.client.machine.is_closed
+
+
+def test_the_time_for_a_login_begins_after_the_websocket_handshake() -> None:
+    clock = Clock()
+    client = connected(fake_gateway(clock), Wire())
+    clock.now = 3.0
+    client.data_received(UPGRADE)
+    client.check_deadlines(7.0)
+    assert not client.machine.is_closed
+    client.check_deadlines(8.0)
+    assert client.machine.is_closed
+
+
 def test_an_idle_client_is_checked_once_per_keepalive() -> None:
     world = Waiting(300_000)
     world.until(300.0)
