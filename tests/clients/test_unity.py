@@ -311,6 +311,18 @@ def test_readme(cluster: Cluster, tmp_path: Path) -> None:
 
 
 @needs_mono
+def test_the_recipe_without_unity(cluster: Cluster, tmp_path: Path) -> None:
+    recipe = tmp_path / "recipe.md"
+    recipe.write_text((PACKAGE / "README.md").read_text().split("## Without Unity")[1])
+    (tmp_path / "Bot.cs").write_text(program_in_readme(recipe, "cs", cluster))
+    (tmp_path / "clients").symlink_to(PACKAGE.parent)
+    (commands,) = re.findall("```sh\n(.*?)```", recipe.read_text(), re.DOTALL)
+    output = subprocess.check_output(["sh", "-ec", commands], cwd=tmp_path, text=True, timeout=START_S)
+    assert output == "robot has greeted the lobby\n"
+    assert asyncio.run(said_in_lobby(cluster)) == "Hello from C#!"
+
+
+@needs_mono
 def test_web_build_compiles(tmp_path: Path) -> None:
     engine = HERE / "sample" / "UnityEngine.cs"
     compiled(tmp_path / "web.dll", LIBRARY, engine, define="UNITY_WEBGL,UNITY_5_3_OR_NEWER")
