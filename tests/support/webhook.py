@@ -22,7 +22,7 @@ class Post(NamedTuple):
 
 
 class MockWebhook(ThreadingHTTPServer):
-    """Records requests, and answers them with `status`, `reply_headers` and their own path."""
+    """Records requests, and answers them with `status`, `reply_headers` and `reply` or their own path."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -30,6 +30,7 @@ class MockWebhook(ThreadingHTTPServer):
         self.posts: list[Post] = []
         self.heartbeats = 0
         self.status = 200
+        self.reply = b""
         self.reply_headers: dict[str, str] = {}
 
     def write_files(self, folder: Path, path: str = f"/{TOKEN}") -> None:
@@ -60,7 +61,7 @@ class _Handler(BaseHTTPRequestHandler):
         for name, value in self.server.reply_headers.items():
             self.send_header(name, value)
         self.end_headers()
-        self.wfile.write(self.path.encode())
+        self.wfile.write(self.server.reply or self.path.encode())
 
     def log_message(self, format: str, *arguments: object) -> None:
         pass

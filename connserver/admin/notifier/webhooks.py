@@ -45,6 +45,10 @@ _SERVICE: Final = re.compile(
     r"(?P<Discord>/api(/v\d+)?/webhooks/\d+/[\w-]+)|(?P<Slack>/services(/\w+){3})|(?P<ntfy>/[\w-]{1,64})"
 )
 """Matches the path, because ntfy can run on any host."""
+_DISCORD_VERSION: Final = re.compile(r"/api(/v\d)?/webhooks/")
+"""The URLs that Discord hands out reach version 6 of its API, whose Retry-After is in milliseconds."""
+UNKNOWN_CHECK: Final = b"OK (not found)"
+"""Healthchecks.io sends this with the status 200."""
 
 
 class NotDelivered(ClusterError):
@@ -117,6 +121,7 @@ class Webhook:
         text = _fit(message.lines)
         url, headers = self._url, {"Content-Type": "application/json"}
         if self.service == "Discord":
+            url = _DISCORD_VERSION.sub("/api/v10/webhooks/", url, count=1)
             url += "&wait=true" if "?" in url else "?wait=true"  # or a lost message returns no error
             headers["User-Agent"] = f"DiscordBot (ConnServer, {__version__})"
             content = f"{message.title}\n```\n{text}\n```"
@@ -134,7 +139,10 @@ class Webhook:
 
 def send_heartbeat(file: Path) -> None:
     """Request the URL in a file. Raises NotDelivered."""
-    _request(file, read_url(file), {}, None)
+    if _request(file, read_url(file), {}, None).strip() == UNKNOWN_CHECK:
+        raise NotDelivered(
+            f"the monitor does not know the URL in {file}; copy it again", HTTPStatus.NOT_FOUND
+        )
 
 
 def read_url(file: Path) -> str:
@@ -159,7 +167,7 @@ def _is_private(url: str) -> bool:
         return host == "localhost"
 
 
-def _request(file: Path, url: str, headers: dict[str, str], body: bytes | None) -> None:
+def _request(file: Path, url: str, headers: dict[str, str], body: bytes | None) -> bytes:
     try:
         proxy = None if _is_private(url) else find_proxy(url, "https", "all")
         method = "POST" if body else "GET"
@@ -175,3 +183,4 @@ def _request(file: Path, url: str, headers: dict[str, str], body: bytes | None) 
         if status == HTTPStatus.BAD_REQUEST and "/webhooks/" in url:
             remedy = "for a forum channel of Discord, append ?thread_id= and the ID of a post"
         raise NotDelivered(f"the URL in {file} returned HTTP status {status}; {remedy}", status, wait_s)
+    return response.content

@@ -11,7 +11,7 @@ from connserver.admin.host.checks.prerequisites import file_faults, notifier_pro
 from connserver.admin.host.secret_access import existing_secrets
 from connserver.admin.joining.bundle import Bundle
 from connserver.admin.notifier.machine import Change
-from connserver.admin.notifier.webhooks import URGENT, Message, NotDelivered, Webhook, compose
+from connserver.admin.notifier.webhooks import URGENT, Message, NotDelivered, Webhook, compose, send_heartbeat
 from connserver.cli.alerts import alert_command
 from connserver.cluster.admin_api.status import Alert
 from connserver.cluster.messages import Notice
@@ -44,7 +44,7 @@ def config(webhook, tmp_path):
 
 def test_discord(post):
     sent = post(f"{DISCORD}?thread_id=7", HOSTILE)
-    assert sent.path == f"{DISCORD}?thread_id=7&wait=true"
+    assert sent.path == f"/api/v10/webhooks/1/{TOKEN}?thread_id=7&wait=true"
     assert json.loads(sent.text) == {
         "content": "demo\n```\n''' @everyone <!channel> & [a](https[:]//a.test) \n```",
         "allowed_mentions": {"parse": []},
@@ -92,6 +92,13 @@ def test_a_forum_channel_needs_a_thread(post, webhook):
     webhook.status = 400
     with pytest.raises(NotDelivered, match="thread_id="):
         post(DISCORD, "text")
+
+
+def test_a_heartbeat_that_the_monitor_does_not_know_has_failed(config, webhook):
+    send_heartbeat(config.alerts.heartbeat_file)
+    webhook.reply = b"OK (not found)"
+    with pytest.raises(NotDelivered, match="does not know the URL"):
+        send_heartbeat(config.alerts.heartbeat_file)
 
 
 def test_every_missing_file_is_named(config):
