@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
-from errno import EACCES, EADDRINUSE
+from errno import EACCES, EADDRINUSE, EADDRNOTAVAIL
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 TAKEN: Final = "another program uses it"
 STOP_IT: Final = "stop that program"
-REMEDIES: Final = {EACCES: "use `sudo cs-cluster service install`, which permits low ports"}
+REMEDIES: Final = {
+    EACCES: "use `sudo cs-cluster service install`, which permits low ports",
+    EADDRNOTAVAIL: "give this machine that address",
+}
 HTTPS_PORT: Final = "[https] port"
 
 
@@ -48,6 +51,8 @@ def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfi
     blocked = [(listener, error) for listener in needed if (error := _bind_error(listener.endpoint))]
     if not blocked:
         return
+    if problem := lost_address(config):
+        raise ClusterError(problem)
     clusters = _clusters_by_port(Locations(config).cluster_dir.parent)
     faults, remedies = [], []
     for (process, endpoint, _), error in blocked:
@@ -62,6 +67,23 @@ def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfi
     if any(listener.setting == HTTPS_PORT for listener, _ in blocked):
         advice += '. To run the game here without its domain, write domain = "" into local.toml'
     raise ClusterError("\n".join([*faults, advice]))
+
+
+def lost_address(config: ClusterConfig) -> str:
+    """Name a node of this host whose `host` is not an address of this machine, or return ""."""
+    from connserver.config import Endpoint, is_one_machine
+
+    if is_one_machine(config.nodes):
+        return ""
+    for node in config.host_nodes:
+        error = _bind_error(Endpoint(node.host, 0))
+        if error is not None and error.errno == EADDRNOTAVAIL:
+            return (
+                f"node {node.name} cannot listen on {node.host}, which is not an address of this machine. If "
+                "the address has changed, run `cs-cluster deploy` with all machines. Without `deploy`, "
+                "correct `host` in every cluster.toml, and run `cs-cluster apply` on a machine that runs"
+            )
+    return ""
 
 
 def listening_ports(config: ClusterConfig) -> set[int]:
@@ -80,6 +102,8 @@ def why_taken(endpoint: Endpoint) -> str:
 
 
 def _describe(error: OSError) -> str:
+    if error.errno == EADDRNOTAVAIL:
+        return "this machine does not have that address"
     return TAKEN if error.errno == EADDRINUSE else error.strerror or str(error)
 
 

@@ -13,6 +13,7 @@ from connserver import system
 from connserver.admin.client import Admin
 from connserver.admin.host.checks.check import CheckResult, ConfigFault, check_config
 from connserver.admin.host.checks.memory import limit_advice
+from connserver.admin.host.checks.ports import lost_address
 from connserver.admin.host.checks.prerequisites import exposed_secrets, notifier_problem
 from connserver.admin.host.checks.production_settings import (
     cores_advice,
@@ -72,6 +73,9 @@ class _ProductionCheck:
             self._result.notes.append(advice)
         if unfinished := unfinished_upgrade(self._config):
             self._add_advice(unfinished)
+        has_run_here = self._config.local.node is not None and self._folder.is_dir()
+        if has_run_here and (problem := lost_address(self._config)):
+            self._add_fault(problem)
         self._check_providers()
         self._check_running_cluster()
         self._check_backups()

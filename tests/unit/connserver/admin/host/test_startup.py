@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import socket
 import subprocess
@@ -9,6 +10,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -162,6 +164,16 @@ def test_a_port_that_another_program_uses_is_named_before_the_start(tmp_path: Pa
         ):
             refuse_taken_endpoints(own := replace(config, local=LocalConfig(node="n1", state_dir=tmp_path)))
         refuse_taken_endpoints(own, [own])  # n1 itself uses it
+
+
+def test_an_address_that_the_machine_has_lost_is_not_blamed_on_a_program(tmp_path: Path) -> None:
+    nodes = tuple(NodeConfig(name=f"n{number}", host=f"192.0.2.{number}") for number in (1, 2))
+    config = ClusterConfig(nodes=nodes, local=LocalConfig(node="n2", state_dir=tmp_path))
+    with (
+        patch("connserver.system.bind_port", side_effect=OSError(errno.EADDRNOTAVAIL, "not available")),
+        pytest.raises(ClusterError, match=r"n2 .* not an address of this machine.*deploy"),
+    ):
+        refuse_taken_endpoints(config)
 
 
 def test_a_port_of_another_cluster_is_named_with_the_command_that_stops_it(tmp_path: Path) -> None:
