@@ -13,8 +13,11 @@ An upgrade replaces the supervisor too, so a task of the host performs the hando
 (`connserver.admin.host.upgrade_turn`). That task publishes a *claim*, which holds back restarts for new
 settings, and waits for UPGRADING. The nodes of one host are upgraded together.
 
-Invariant: two nodes never restart at once, nor one while another replays its log. If one does not come back,
-the others keep their settings. No restart ends the last complete copy of a group.
+Workers that crash with outdated settings may never catch up. Nodes that have such workers restart first, and
+neither wait for each other's nor hand groups to them.
+
+Invariant: two nodes never restart at once, nor a healthy one while another replays its log. If one does not
+come back, the others keep their settings. No restart ends the last complete copy of a group.
 """
 
 from __future__ import annotations
@@ -84,6 +87,8 @@ class Rollout:
         self._tried_at: dict[int, float] = {}
         self._servable: set[int] = set()
         """The groups that this node's workers could take over. Players would wait for one that is loading."""
+        self._excused: dict[str, set[int]] = {}
+        """By peer: the groups whose crashed workers this node does not wait for."""
         self._begun_at = self._restarted_at = float("-inf")
 
     def on_heartbeat(self, peer: str, heartbeat: Heartbeat) -> None:
@@ -151,9 +156,11 @@ class Rollout:
     ) -> None:
         replaying = self._replays.update(cluster)
         others = [name for name in self._peers(cluster) if name in named]
+        self._excused = {name: self._excused_groups(cluster, name, newest) for name in self._peers(cluster)}
         blockers = (
-            restart_blocker(cluster, name, newest, is_named=name in named) or replaying.get(name, "")
-            for name in self._peers(cluster)
+            restart_blocker(cluster, name, newest, excused, is_named=name in named)
+            or self._replays.reason(name, excused)
+            for name, excused in self._excused.items()
         )
         self.reason = next(filter(None, blockers), "") or _upgrade_in_progress(cluster)
         self.reason = self.reason or (restart_risk(cluster, routes) if is_outdated else "")
@@ -170,6 +177,14 @@ class Rollout:
             self._enter(RestartPhase.RESTARTING)
             self._begun_at = now
             self.led |= {*self._leads(routes)}
+
+    def _excused_groups(self, cluster: ClusterState, peer: str, newest: str) -> set[int]:
+        use = cluster.settings_of(peer)
+        if use is None or use.running == newest:  # the new settings may be what crashes it
+            return set()
+        if not self._replays.crashed_groups(cluster, self._node):
+            return set()
+        return self._replays.crashed_groups(cluster, peer)
 
     def to_move(self, routes: Sequence[RouteEntry], now: float) -> list[int]:
         """The groups to hand off now: to other nodes before this one restarts, or back to it afterwards."""
@@ -219,8 +234,12 @@ class Rollout:
             self._enter(RestartPhase.NONE)
 
     def _shared(self, routes: Sequence[RouteEntry]) -> list[RouteEntry]:
-        """The routes of this node's groups that have other replicas."""
-        return [row for row in routes if self._node in row.replicas and len(row.replicas) > 1]
+        """The routes of this node's groups that have other replicas, whose workers are not excused."""
+        return [row for row in routes if self._node in row.replicas and self._has_successor(row)]
+
+    def _has_successor(self, route: RouteEntry) -> bool:
+        peers = (name for name in route.replicas if name != self._node)
+        return any(route.group not in self._excused.get(name, ()) for name in peers)
 
     def _leads(self, routes: Sequence[RouteEntry]) -> list[int]:
         """The groups that this node serves now and could hand off."""
@@ -262,13 +281,15 @@ class Rollout:
             self.phase, self._request, self._complete_at = phase, None, None
 
 
-def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: bool = True) -> str:
+def restart_blocker(
+    cluster: ClusterState, name: str, newest: str, excused: Collection[int], *, is_named: bool = True
+) -> str:
     """Why node `name` prevents this node from restarting, or "".
 
     That node may be restarting itself, may have failed with the new settings, or may be needed for a quorum.
     `is_named` means that it is in the active settings and not about to leave the cluster. A lost node that is
     being replaced blocks nothing, although groups pause, because only after the restart can they move to the
-    new node.
+    new node. Its workers of the `excused` groups need not be ready.
     """
     if not is_named and cluster.states[name] not in LIVING:
         return ""
@@ -286,7 +307,7 @@ def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: 
         return ""
     own = cluster.current(cluster.node)
     useful = {row.group for row in own.positions if row.ready} if own is not None else set()
-    return _unready_replica(cluster, name, useful & cluster.placement.groups_of(name))
+    return _unready_replica(cluster, name, useful.difference(excused) & cluster.placement.groups_of(name))
 
 
 def unready_reason(cluster: ClusterState, name: str) -> str:

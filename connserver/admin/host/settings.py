@@ -59,6 +59,8 @@ STALL_TIMEOUT_S: Final = 60.0
 """How long to wait without progress while no node is restarting."""
 DEAD_TIMEOUT_S: Final = 15.0
 """How long to wait for a dead node. It is short, because the caller may hold a lock that the repair needs."""
+MAX_CRASHES: Final = 3
+"""A worker whose every start takes long crashes too slowly for its supervisor to give it up."""
 CONTINUES: Final = (
     "The change remains in effect, and the rolling restart resumes automatically once that is fixed"
 )
@@ -238,6 +240,7 @@ def _observe_restarts(
     # The cluster drops a drained node by itself, which continues this change rather than superseding it.
     drained = {without_node_in(change.text, node) for node in removing_in(change.text)}
     remaining, restarted_at = list(change.nodes), dict[str, float]()
+    at_restart: dict[str, Status] = {}
     while remaining:
         if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
             raise ClusterError(
@@ -254,10 +257,11 @@ def _observe_restarts(
             for node in [*remaining]:
                 if node not in restarted_at and has_restarted(before.status, snapshot.status, node):
                     restarted_at[node] = now
+                    at_restart[node] = snapshot.status
                     say(f"{node}: restarting")
                 if node not in restarted_at:
                     reason = _why_waiting(snapshot.settings, node)
-                elif not (reason := _why_not_done(snapshot, node)):
+                elif not (reason := _why_not_done(snapshot, node, at_restart[node])):
                     remaining.remove(node)
                     say(f"{node}: restarted with the new settings, after {now - restarted_at[node]:.1f} s")
                 waiting_for = waiting_for or reason
@@ -302,11 +306,15 @@ def _why_waiting(active: ActiveSettings, node: str) -> str:
     return f"{node} waits: {settings.waits}" if settings and settings.waits else ""
 
 
-def _why_not_done(snapshot: Snapshot, node: str) -> str:
+def _why_not_done(snapshot: Snapshot, node: str, at_restart: Status) -> str:
     """Return what a restarted node still needs, or "". Raises ClusterError if waiting cannot help."""
     status, active = snapshot
     settings = active.nodes.get(node)
     failures = [f"{each.name} {each.reason}" for each in processes_of(status, node) if each.state == "failed"]
+    restarts = {each.name: each.restarts for each in processes_of(at_restart, node)}
+    for each in processes_of(status, node):
+        if each.last_end and each.restarts - restarts.get(each.name, 0) > MAX_CRASHES:
+            failures.append(f"{each.name} keeps crashing: {each.last_end}")
     if settings is not None and settings.turn == "failed":
         failures = ["it could not start with the new settings, and is using the previous ones"]
     if failures:

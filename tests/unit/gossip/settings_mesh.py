@@ -46,6 +46,8 @@ class SettingsMesh(Mesh):
         self.files = dict.fromkeys(names, file(1, names))
         self.broken = self.unusable = "-"
         self.lame: set[int] = set()
+        self.crashing: set[tuple[str, int]] = set()
+        """The workers, by node and group, that crash until their node restarts."""
         self.stop_s = STOP_S
         self.running: dict[str, str] = {}
         self.restarted: list[str] = []
@@ -90,6 +92,12 @@ class SettingsMesh(Mesh):
             self.kill(name)
         self._down[name] = self.now + seconds
         self._loading.pop(name, None)
+        self.crashing = {worker for worker in self.crashing if worker[0] != name}
+
+    def keep_crashing(self, name: str, group: int) -> None:
+        """End a worker, whose successors never finish their start."""
+        self.crash_worker(name, self.worker(name, group).pid)
+        self.crashing.add((name, group))
 
     def pass_time(self, seconds: float) -> None:
         """Like `run`, with supervisors."""
@@ -111,6 +119,11 @@ class SettingsMesh(Mesh):
                 self.attach(name, group, self._pid)
         state = "starting" if name in self._loading else "ready"
         rows = [ProcessRecord(name, "worker", f"w-{name}", 1, state, 0, "", "")]
+        rows += [
+            ProcessRecord(name, "worker", f"w-{name}-{group}", 1, "starting", 3, "", "", "aborted")
+            for node, group in sorted(self.crashing)
+            if node == name
+        ]
         self.local(name, SUPERVISOR, ProcessTable(name, rows, {}))
         told = [message for message in self.got(name, SUPERVISOR) if isinstance(message, RestartNode)]
         if name not in self._loading:

@@ -161,6 +161,28 @@ def test_a_node_that_cannot_start_with_new_settings_reverts_and_halts_the_rollou
     assert {*mesh.running.values()} == {OTHER} and mesh.alerts("n1") == []
 
 
+@pytest.mark.parametrize(
+    "workers",
+    [
+        [("n2", 0), ("n3", 1)],
+        [("n1", 0), ("n2", 0), ("n2", 1), ("n3", 1)],
+        [("n1", 1), ("n2", 0), ("n3", 0)],
+        [("n2", 0), ("n3", 0)],
+    ],
+)
+def test_a_correction_does_not_wait_for_workers_that_keep_crashing(workers: list[tuple[str, int]]) -> None:
+    mesh = settled()
+    for name, group in workers:
+        mesh.keep_crashing(name, group)
+    mesh.pass_time(5.0)
+    propose(mesh, "n1", NEW)
+    mesh.pass_time(15.0)
+    assert {*mesh.running.values()} == {NEW}
+    assert mesh.route_states("n1") == ["ready"] * mesh.groups
+    affected = {name for name, _ in workers}
+    assert {*mesh.restarted[: len(affected)]} == affected
+
+
 def test_an_unserved_group_does_not_block_the_rollout() -> None:
     mesh = SettingsMesh()
     mesh.lame = {1}

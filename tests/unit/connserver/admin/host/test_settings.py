@@ -134,6 +134,20 @@ def test_a_failed_node_ends_the_wait(cluster: FakeCluster) -> None:
         change(cluster, NEW)
 
 
+def test_a_worker_that_crashes_too_slowly_to_fail_ends_the_wait(cluster: FakeCluster) -> None:
+    """A corrective deployment waits for this command."""
+
+    def answer(command: str, arguments: dict[str, Any]) -> object:
+        if (worker := cluster.workers["n1"]).get("last_end"):
+            worker["restarts"] += 1
+        return FakeCluster.answer(cluster, command, arguments)
+
+    cluster.answer = answer
+    cluster.on_restart = lambda node: cluster.workers[node].update(state="starting", last_end="aborted")
+    with pytest.raises(ClusterError, match=r"w-n1-0 keeps crashing: aborted.*--undo"):
+        change(cluster, NEW)
+
+
 def test_a_node_that_cannot_restart_says_why(cluster: FakeCluster) -> None:
     cluster.workers["n1"]["state"] = "starting"
     cluster.uses["n2"]["waits"] = "node n1 is dead"
