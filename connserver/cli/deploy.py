@@ -39,6 +39,13 @@ from connserver.cli.vocabulary import dry_run_option, yes_option
 )
 @click.option("--allow-harm", is_flag=True, help="Accept plugins that harm live data; --yes does not.")
 @click.option(
+    "--replace-secret",
+    "replaced_secrets",
+    metavar="FILE",
+    multiple=True,
+    help="Replace this secret file on the servers with yours; --yes does not. Can be repeated.",
+)
+@click.option(
     "--grow",
     is_flag=True,
     help="Afterwards, split the partition groups to use the servers' CPU cores; --yes does not.",
@@ -57,6 +64,7 @@ def deploy_command(
     force: bool,
     allow_deletion: bool,
     allow_harm: bool,
+    replaced_secrets: tuple[str, ...],
     grow: bool,
     yes: bool,
     dry_run: bool,
@@ -70,10 +78,11 @@ def deploy_command(
 
     Later deployments update what has changed while players stay logged in. If a step fails, the command
     returns to the previous version as far as the game data allows, and says which one is serving. The
-    server's game data and secrets are never replaced. The command can be interrupted and repeated.
+    server's game data is never replaced, and a secret only with your consent. The command can be interrupted
+    and repeated.
 
     With three machines, any one may fail. An empty machine joins the others, and replaces one that is down
-    and left out. No other machine is ever removed.
+    and left out. No other machine is ever removed. A machine whose IP address has changed keeps its data.
 
     \b
     Examples:
@@ -85,7 +94,7 @@ def deploy_command(
     from connserver.admin.deploy import growth
     from connserver.admin.deploy.backup_source import backup_source
     from connserver.admin.deploy.execution import Execution
-    from connserver.admin.deploy.machines import describe_deployment, plan_machines
+    from connserver.admin.deploy.machines import describe_deployment, plan_machines, replacing_secrets
     from connserver.admin.deploy.ssh import Server
     from connserver.admin.restore.source import Selection
     from connserver.cli.offsite import ask_for_destination
@@ -106,10 +115,13 @@ def deploy_command(
             selection = Selection(source, at, before, cluster_id)
             backup = stack.enter_context(backup_source(selection, cluster_file, progress, dry_run=dry_run))
         config = load_for_other_host(cluster_file)
-        deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
+        deployment = plan_machines(config, servers, backup, force=force, progress=progress)
         if not (yes or dry_run) and ask_for_destination(deployment):
             config = load_for_other_host(config.file)
-            deployment = plan_machines(config, servers, backup, force=force, show=progress.show)
+            deployment = plan_machines(config, servers, backup, force=force, progress=progress)
+        deployment = replacing_secrets(deployment, [Path(name).as_posix() for name in replaced_secrets])
+        if at_terminal() and not (yes or dry_run):
+            deployment = replacing_secrets(deployment, [*filter(_wants_replaced, deployment.offered_secrets)])
         systems = ", ".join(sorted({plan.server.system for plan in deployment.plans.values()}))
         echo(f"To deploy {config.cluster.name} to {listed([*deployment.plans])} ({systems}):")
         for step in describe_deployment(deployment, grows=grow):
@@ -131,6 +143,12 @@ def deploy_command(
         if grow:
             growth.grow(deployment, progress.say)
         return 0
+
+
+def _wants_replaced(secret: str) -> bool:
+    return click.confirm(
+        f"Your {secret} differs from the deployed one. Deploy yours?", default=False, err=True
+    )
 
 
 def _wants_growth(groups: int) -> bool:

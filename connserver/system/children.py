@@ -27,6 +27,7 @@ __all__ = [
     "kill_process_group",
     "let_child_finish",
     "start_process",
+    "start_uninterruptible",
     "wait_for_output",
 ]
 
@@ -42,6 +43,21 @@ def after_fork(callback: Callable[[], object]) -> None:
     """Call back in every child that this process forks from now on."""
     if sys.platform != "win32":
         os.register_at_fork(after_in_child=callback)
+
+
+def start_uninterruptible(command: Sequence[str]) -> subprocess.Popen[bytes]:
+    """Start a program with pipes. It ignores ^C, but keeps the terminal, where it may ask for a password."""
+    import subprocess
+
+    pipe = subprocess.PIPE
+    if sys.platform == "win32":
+        flags = subprocess.CREATE_NEW_PROCESS_GROUP
+        return subprocess.Popen(command, stdin=pipe, stdout=pipe, creationflags=flags)
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # unlike a handler, this is inherited
+    try:
+        return subprocess.Popen(command, stdin=pipe, stdout=pipe)
+    finally:
+        signal.signal(signal.SIGINT, before)
 
 
 if sys.platform == "win32":

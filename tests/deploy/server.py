@@ -28,6 +28,8 @@ AS_ACCOUNT = ["setpriv", f"--reuid={ACCOUNT.pw_uid}", f"--regid={ACCOUNT.pw_gid}
 WITH_SYSTEMD = (
     'mount --bind "$0" /etc/systemd && mount -t tmpfs run /run && mkdir -p /run/systemd/system && exec "$@"'
 )
+AS_SSHD = "setsid --fork --wait env --default-signal=INT"
+"""Keeps the signals of `ssh` from its remote command."""
 PRIVATE = ["unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 BOOT = """
 ip link set lo up

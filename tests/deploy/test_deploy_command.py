@@ -24,7 +24,7 @@ from connserver.admin.deploy.ssh import Server
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
 from tests.compatibility.releases import RELEASES, Release
-from tests.deploy.server import BOOT, PRIVATE, complete_environment, install, write_stand_ins
+from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
 from tests.support.deployment import plan_deployment
@@ -72,7 +72,7 @@ class Machine:
         self.folder, self.game, self.home = folder, folder / "my game", folder / HOME[1:]
         self.enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "env", "-i", "HOME=/"]
         self.enter += [f"PATH={folder}/bin:/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8"]
-        ssh = f'for last; do :; done; exec setsid -w {shlex.join(self.enter)} sh -c "$last"'
+        ssh = f'for last; do :; done; exec {AS_SSHD} {shlex.join(self.enter)} sh -c "$last"'
         write_stand_ins(folder / "bin", ssh)
         self.write("cluster.toml", SETTINGS)
         self.write("keys/login.secret", "first " * 8)
@@ -173,7 +173,8 @@ def test_updates_change_only_what_differs_and_keep_the_servers_own_files(machine
     machine.run(f"echo '# edited' >>{HOME}/game/cluster.toml")
     assert "was edited on the server" in machine.deploy(status=1)
     machine.write("cluster.toml", SETTINGS.replace("history_days = 14", "history_days = 14\nidle_s = 600"))
-    assert "storage.idle_s" in machine.deploy("--force")
+    assert "storage.idle_s" in machine.deploy("--force", "--replace-secret", "keys/login.secret")
+    assert (machine.home / "game/keys/login.secret").read_text().startswith("other")
     assert not [*(machine.home / "uploads").iterdir()]
 
 

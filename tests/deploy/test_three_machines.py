@@ -15,13 +15,16 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import pytest
+from connserver.cluster.outage import find_outage
 
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.repository import open_repository
 from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.survey import survey
 from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.status import Status
 from connserver.config.load import load_for_other_host
-from tests.deploy.server import BOOT, PRIVATE, complete_environment, install, write_stand_ins
+from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
 from tests.support.deployment import plan_deployment
@@ -34,7 +37,7 @@ SETTINGS = f"""\
 name = "vale"
 [[plugins]]
 path = "plugin"
-{PATIENT}
+{PATIENT}wal_kept_bytes = 0
 [rooms]
 open = false
 [auth]
@@ -68,6 +71,7 @@ class Diary(GameState):
     def write(self, ctx):
         self.entries += 1
 """
+WRITE = "cs-cluster object call diary:diary vale.diary.write"
 FETCH = (
     "import ssl, sys, urllib.request as web; tls = ssl._create_unverified_context(); "
     "print(*(web.urlopen(url, context=tls).read().decode().split()[0].strip('\"') for url in sys.argv[1:]))"
@@ -79,9 +83,10 @@ class Fleet:
 
     def __init__(self, folder: Path, inside: dict[str, list[str]], stack: ExitStack) -> None:
         self.folder, self.game, self.inside, self.stack = folder, folder / "game", inside, stack
+        self.addresses = dict(ADDRESSES)
         self.pids: dict[str, int] = {}
-        ssh = "for last; do case $last in root@*) host=${last#root@};; esac; done; exec setsid -w sh "
-        write_stand_ins(folder / "bin", f'{ssh}{folder}/$host sh -c "$last"')
+        ssh = "for last; do case $last in root@*) host=${last#root@};; esac; done; exec"
+        write_stand_ins(folder / "bin", f'{ssh} {AS_SSHD} sh {folder}/$host sh -c "$last"')
         for name in ("plugin", "web"):
             (self.game / name).mkdir(parents=True)
         (self.game / "cluster.toml").write_text(SETTINGS)
@@ -115,6 +120,34 @@ class Fleet:
         for other in self.servers:
             wait_for("the loss", lambda other=other: "dead" in self.nodes(other).values(), 60)
 
+    def power_off(self) -> str:
+        """Shut down all machines. Destroy the one with the database, which stops last, and return it."""
+        first = self.servers[0]
+        wait_for("a trimmed log", lambda: any(group.is_trimmed for group in self.status(first).groups), 60)
+        holder = self.status(first).storage.node.replace("n", "s")
+        for name in sorted(self.servers, key=lambda name: name == holder):
+            self.run(name, "systemctl stop connserver-vale")
+        os.kill(self.pids.pop(holder), signal.SIGKILL)
+        return holder
+
+    def change_address(self, name: str, address: str) -> None:
+        self.run(name, "systemctl stop connserver-vale")
+        self.run(name, f"ip -4 addr flush dev e0 && ip addr add {address}/24 dev e0")
+        self.addresses[name] = address
+
+    def status(self, name: str) -> Status | None:
+        return survey(Server(f"root@{name}"), "vale").cluster.status
+
+    def await_game(self) -> None:
+        def is_served() -> bool:
+            statuses = map(self.status, self.servers)
+            return all(status and status.groups and not find_outage(status) for status in statuses)
+
+        wait_for("the game", is_served, 120)
+
+    def entries(self, name: str) -> int:
+        return json.loads(self.run(name, "cs-cluster object show diary:diary --json"))["fields"]["entries"]
+
     @property
     def servers(self) -> list[str]:
         return [*self.pids]
@@ -139,7 +172,7 @@ class Fleet:
     ) -> str:
         """At the output `interrupt_at`, destroy the machine `lose`, or else press Ctrl-C."""
         (hosts := self.folder / "hosts").write_text(
-            "".join(f"{ADDRESSES[n]} game.test\n" for n in self.servers)
+            "".join(f"{self.addresses[n]} game.test\n" for n in self.servers)
         )
         command = [*self.inside["laptop"], "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts]
         command += [sys.executable, "-P", "-m", "connserver.cli", *words.split(), "--yes"]
@@ -151,7 +184,9 @@ class Fleet:
                 output += line
                 if interrupt_at and interrupt_at in line:
                     interrupt_at = None
-                    if lose:
+                    if lose == "laptop":
+                        process.kill()
+                    elif lose:
                         self.destroy(lose)
                     else:
                         process.send_signal(signal.SIGINT)
@@ -161,7 +196,7 @@ class Fleet:
     @property
     def versions(self) -> set[str]:
         """The versions of the plugin and the page that each machine serves, and of its page on disk."""
-        urls = [f"https://{ADDRESSES[name]}/{path}" for name in self.servers for path in ("", "version")]
+        urls = [f"https://{self.addresses[name]}/{path}" for name in self.servers for path in ("", "version")]
         served = self.run(self.servers[0], shlex.join([sys.executable, "-c", FETCH, *urls])).split()
         return {*served, *(self.run(name, "cat /opt/*/game/web/index.html") for name in self.servers)}
 
@@ -204,17 +239,37 @@ def test_a_game_grows_to_three_machines_which_are_updated_and_replaced(fleet: Fl
 
     fleet.boot("s4")
     fleet.edit("two")
+    (fleet.game / "plugin/main.py").write_text(PLUGIN.format("two") + DIARY)
     (fleet.game / "cluster.toml").write_text(f"{SETTINGS}keepalive_ms = 20000\n")
     assert "REPLACE the dead node n1" in fleet.deploy("s4 s2 s3")
     fleet.run("s4", "cs-cluster backup /var/lib/game.backup")
     assert "keepalive_ms = 20000" in fleet.run("s4", "cs-cluster config show")
 
-    fleet.destroy("s2")
-    fleet.boot("s2")
-    assert "Rebuild the dead node n2" in fleet.deploy("s4 s2 s3")
+    # All three are powered off, and the one with the database never returns.
+    fleet.run("s4", WRITE)
+    holder = fleet.power_off()
+    others = " ".join(fleet.servers)
+    assert "The game is down" in fleet.deploy(others, words="deploy --dry-run")
+    for name in fleet.servers:
+        fleet.run(name, "systemctl start connserver-vale")
+    fleet.await_game()
+    fleet.run(fleet.servers[0], WRITE)
+    fleet.boot(holder)
+    assert "Rebuild the dead node" in fleet.deploy("s4 s2 s3")
+    assert fleet.entries(holder) == 2
     assert fleet.nodes("s2") == dict.fromkeys(("n2", "n3", "n4"), "alive") and fleet.versions == {"two"}
     (secret,) = json.loads(fleet.run("s2", "cs-cluster secret list --json"))["secrets"]
     assert (secret["name"], secret["problem"]) == ("PAY", "")
+
+    fleet.change_address("s3", "10.77.0.23")
+    assert "n3 (10.77.0.13) to 10.77.0.23" in fleet.deploy("s4 s2 s3")
+    assert fleet.nodes("s2")["n3"] == "alive"
+
+    for name in fleet.servers:
+        fleet.run(name, "systemctl stop connserver-vale")
+    fleet.deploy("s4 s2 s3", status=-signal.SIGKILL, interrupt_at="Starting the service", lose="laptop")
+    fleet.await_game()
+    assert fleet.entries("s3") == 2
 
 
 @pytest.mark.integration
@@ -236,11 +291,13 @@ def test_three_machines_are_restored_together(fleet: Fleet) -> None:
     fleet.deploy("s3 s2 s1", words="restore --before deploy", interrupt_at="Stopping the game")
     assert plugin_versions("s1", "s2", "s3") == {"one"}
 
-    login = (fleet.folder / "s3").read_text()
-    (fleet.folder / "s3").write_text(f'case "$*" in *resume) exit 255;; esac\n{login}')
+    cut = 'case "$*" in *resume) kill -9 $PPID; exit;; esac; exec /usr/bin/flock "$@"'
+    fleet.run(
+        "s3", f"cd /usr/local/bin && printf '#!/bin/sh\\n%s' {shlex.quote(cut)} >flock && chmod +x flock"
+    )
     assert "is restored, but" in fleet.deploy("s1 s2 s3", status=1, words="restore --before restore")
     assert "is unfinished" in fleet.run("s3", "systemctl start connserver-vale 2>&1", status=1)
-    (fleet.folder / "s3").write_text(login)
+    fleet.run("s3", "rm /usr/local/bin/flock")
     assert "is now complete" in fleet.deploy("s1 s2 s3", words="restore --before restore")
     assert plugin_versions("s1", "s2", "s3") == {"typo"}
     fleet.edit("fixed")
@@ -257,9 +314,6 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
             each["name"] for each in json.loads(fleet.run(name, "cs-cluster secret list --json"))["secrets"]
         ]
 
-    def entries(name: str) -> int:
-        return json.loads(fleet.run(name, "cs-cluster object show diary:diary --json"))["fields"]["entries"]
-
     def offsite() -> Catalog:
         return open_repository(str(bucket / "vale"), None).catalog()
 
@@ -271,25 +325,24 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
     backups = '[backup]\nevery_hours = 24\ncopy_to = "offsite:vale"\nrclone_config_file = "rclone.secret"\n'
     (fleet.game / "cluster.toml").write_text(SETTINGS + backups)
     (fleet.game / "plugin/main.py").write_text(PLUGIN.format("one") + DIARY)
-    write = "cs-cluster object call diary:diary vale.diary.write"
     fleet.boot("s1")
     fleet.deploy("s1")
-    fleet.run("s1", f"echo sesame-sesame | cs-cluster secret set PAY && {write}")
+    fleet.run("s1", f"echo sesame-sesame | cs-cluster secret set PAY && {WRITE}")
     fleet.deploy("s1")
-    fleet.run("s1", f"{write} && cs-cluster backup {fleet.game}/late")
+    fleet.run("s1", f"{WRITE} && cs-cluster backup {fleet.game}/late")
 
     fleet.deploy("s1", status=130, words="restore --before deploy", interrupt_at="Stopping the game")
     wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 2, 60)
-    assert entries("s1") == 1
+    assert fleet.entries("s1") == 1
     fleet.deploy("s1", words="restore --from late")
-    assert entries("s1") == 2
+    assert fleet.entries("s1") == 2
     assert not fleet.run("s1", "find /var/lib/connserver -mindepth 2 -user root")
     wait_for("a backup of the restored data", lambda: len(offsite().cluster_ids) == 3, 60)
 
     fleet.destroy("s1")
     fleet.boot("s2")
     assert "server downloads" in fleet.deploy("s2", words="deploy --from offsite:vale --before deploy")
-    assert entries("s2") == 1
+    assert fleet.entries("s2") == 1
     wait_for("a backup of the new server", lambda: len(offsite().cluster_ids) == 4, 60)
 
     fleet.destroy("s2")
@@ -298,5 +351,5 @@ def test_one_server_is_restored_and_then_replaced_from_its_remote(fleet: Fleet) 
     for name in ("plugin", "web"):
         shutil.rmtree(fleet.game / name)
     fleet.deploy("s3", words="deploy --from offsite:vale")
-    assert entries("s3") == 1 and secrets("s3") == ["PAY"] and fleet.versions == {"one"}
+    assert fleet.entries("s3") == 1 and secrets("s3") == ["PAY"] and fleet.versions == {"one"}
     assert not [*fleet.game.rglob("*.backup")]

@@ -17,6 +17,7 @@ from connserver.errors import ClusterError
 from connserver.runtime.free_space import file_sizes
 from connserver.telemetry.lines import scrub
 from connserver.util.quantities import counted, data_size
+from connserver.util.text_file import versions
 
 OPTIONS: Final = ("--ask-password=false", "--stats=0", "--checkers=2", "--s3-no-head")
 """Some SFTP servers allow only ten connections. After an upload, rclone 1.60 would ask for the object's
@@ -43,6 +44,11 @@ class RemoteCopy:
         self.location = config.copy_to
         self.working_directory = game_directory if os.access(game_directory, os.X_OK) else None
         self._config_file = config.rclone_config_file
+
+    @property
+    def config_version(self) -> object:
+        """A value that changes with rclone's configuration file."""
+        return versions([self._config_file]) if self._config_file else None
 
     def list_sizes(self) -> dict[str, int]:
         """Return the size of each file, by its relative path."""

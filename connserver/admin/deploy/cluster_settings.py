@@ -7,12 +7,16 @@ from __future__ import annotations
 
 import json
 import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
 import tomlkit
 
 from connserver.admin.backup.settings import for_one_machine
+from connserver.config import Endpoint
+from connserver.config.active_settings import InForce
 from connserver.config.editing import with_settings, with_values
 
 CLUSTER_KEYS: Final = {"cluster": ("partition_groups",), "storage": ("dsn", "dsn_file")}
@@ -41,6 +45,21 @@ def with_cluster_settings(text: str, deployed: str, active: str) -> str:
             text = with_values(text, section, values)
     written, wanted = (json.dumps({"nodes": each.get("nodes", [])}) for each in (own, json.loads(active)))
     return with_settings(text, written, wanted)
+
+
+def with_hosts(active: InForce, hosts: Mapping[str, str]) -> InForce:
+    """Return the settings in which nodes have these hosts, as do their gateways on the former ones."""
+    document = json.loads(active.text)
+    moved = [node for node in document["nodes"] if node["name"] in hosts]
+    for node in moved:
+        host = hosts[node["name"]]
+        for index, gateway in enumerate(map(Endpoint.parse, node.get("gateways", ()))):
+            if gateway.host == node["host"]:
+                node["gateways"][index] = str(replace(gateway, host=host))
+        node["host"] = host
+    if document == json.loads(active.text):
+        return active
+    return active.followed_by(json.dumps(document, sort_keys=True))
 
 
 def with_one_node(text: str) -> str:

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import msgspec
 
-from connserver.admin.deploy.layout import GAME, SETTINGS, JoinOrder
+from connserver.admin.deploy.cluster_settings import with_hosts
+from connserver.admin.deploy.layout import GAME, SETTINGS, AddressOrder, JoinOrder
 from connserver.admin.deploy.machines import Deployment
+from connserver.admin.deploy.outages import refuse_needed_disk, surveyed_outage
 from connserver.admin.deploy.plan import Plan, plan_machine
 from connserver.admin.deploy.roles import Newcomer
 from connserver.admin.deploy.survey import Survey, survey
@@ -36,16 +38,50 @@ class Execution:
 
     def run(self) -> bool:
         """Return whether nothing is left to do; otherwise that was reported. Raises ClusterError."""
-        deployment, plans = self.deployment, self.deployment.plans
+        deployment = self.deployment
+        plans = deployment.plans
+        if deployment.roles.moved:
+            self._follow_addresses()
         if deployment.roles.newcomers:
             self._add_newcomers()
-            plans = {name: plan_machine(deployment.release, self._survey(name), force=True) for name in plans}
+        if deployment.roles.moved or deployment.roles.newcomers:
+            plans = {name: self._plan_again(name) for name in plans}
         if not self._update(plans):
             return False
         problems = [*deployment.domain.unreachable()] if deployment.domain else []
         for problem in problems:
             self.progress.say(problem)
         return not problems
+
+    def _plan_again(self, name: str) -> Plan:
+        former = self.deployment.plans[name]
+        plan = plan_machine(self.deployment.release, self._survey(name), force=True)
+        return replace(plan, replaced_secrets=former.replaced_secrets, machines=former.machines)
+
+    def _follow_addresses(self) -> None:
+        roles = self.deployment.roles
+        plans = {name: replace(plan, is_joining=True) for name, plan in self.deployment.plans.items()}
+        hosts = {node.name: self.deployment.network.hosts[name] for name, node in roles.moved.items()}
+        with ExitStack() as uploads:
+            prepared = {name: self._prepare(name, plans, uploads) for name in plans}
+            views = {name: self._survey(name).cluster for name in plans}
+            newest = max((view.settings for view in views.values()), key=lambda each: each.rank)
+            settings = with_hosts(newest, hosts)
+            # Running machines come first, because they refuse if the settings have changed meanwhile.
+            names = sorted(plans, key=lambda name: name in roles.moved or not views[name].live)
+            try:
+                for name in names:
+                    order = AddressOrder(settings, has_moved=name in roles.moved)
+                    prepared[name].run(
+                        "adopt-addresses", input=msgspec.json.encode(order), prefix=f"{name}: "
+                    )
+                if not roles.dead:  # no node restarts while another is down
+                    prepared[names[0]].run("await-addresses")
+            except (ClusterError, KeyboardInterrupt):
+                self.progress.say(
+                    "Not all machines use the new addresses yet. To continue, repeat this command."
+                )
+                raise
 
     def _add_newcomers(self) -> None:
         roles, plans = self.deployment.roles, self.deployment.plans
@@ -75,11 +111,11 @@ class Execution:
             # Minutes have passed since the plan, enough for a reboot.
             if old.name in inviter.cluster.live or not inviter.cluster.live:
                 raise ClusterError(f"{name} no longer reports {old.name} as down, so it was not replaced")
+            refuse_needed_disk(newcomer, surveyed_outage({name: inviter}))
             words += ["--replace", old.name]
         lines: list[str] = []
         if not self.deployment.servers[name].run(words, lines.append):
             raise ClusterError(f"`cs-cluster node invite` has failed on {name}; see above")
-        # The output is not parsed as a whole, because the login shell may print something first.
         endpoint, token = "".join(lines).partition(JOIN_COMMAND)[2].partition('"')[0].split()
         return JoinOrder(endpoint, token, hosts[newcomer.destination], inviter.record)
 

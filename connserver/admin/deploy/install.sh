@@ -8,6 +8,12 @@ stage=$1 environment=$home/environments/$2
 shift 2
 cd /
 exec 8<&0 </dev/null 9>>"$home/lock"
+# These two follow a lost connection, whose last step may still be running.
+case $stage in observe | rescue)
+  flock -n 9 || echo "Waiting for the step that is still running"
+  flock 9
+  ;;
+esac
 if ! flock -n 9; then
   echo 'connserver-reply:{"error": "another deployment has taken over; deploy again when it has ended", "is_taken_over": true}'
   exit 1

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from connserver.config import service_unit
+from connserver.config.active_settings import InForce
 from connserver.errors import ClusterError
 
 HOME_PREFIX: Final = service_unit.HOME_PREFIX
@@ -45,16 +46,27 @@ class Reply(Struct, frozen=True):
     is_taken_over: bool = False
 
 
+class Provenance(Struct, frozen=True, kw_only=True):
+    """When a version was deployed, and from which USER@HOST:DIRECTORY. `commit` is "" without Git."""
+
+    time: str
+    checkout: str
+    commit: str = ""
+    has_edits: bool = False
+
+
 class Manifest(Struct, frozen=True, kw_only=True):
     """The game that an upload asks for. Paths are relative to the game's directory.
 
     * `files`: the SHA-256 of every file, including those that the server already has.
-    * `secrets`: files that are created if they are missing, and never replaced or removed.
+    * `secrets`: files that are created if they are missing, and never removed. Only `replaced_secrets` change.
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
-    * `is_joining`: the machine gets the game from its cluster, and only the environment from this upload.
+    * `is_joining`: the machine joins or rejoins its cluster, and needs only this upload's environment.
     * `drops_nodes`: cluster.toml names the machines of a former cluster, which one local node replaces.
     * `selection`: the fields of the `Selection` among scheduled backups that is restored, if any.
+    * `provenance`, `follows`: that of this version, and of the one that its plan has found.
+    * `machines`: how many the cluster has after the deployment.
     """
 
     files: dict[str, str]
@@ -64,6 +76,10 @@ class Manifest(Struct, frozen=True, kw_only=True):
     is_joining: bool = False
     drops_nodes: bool = False
     selection: tuple[str, ...] = ()
+    replaced_secrets: tuple[str, ...] = ()
+    provenance: Provenance | None = None
+    follows: Provenance | None = None
+    machines: int = 1
 
 
 class Record(Struct, frozen=True):
@@ -76,6 +92,7 @@ class Record(Struct, frozen=True):
     files: list[str] = field(default_factory=list)
     settings: list[str] = field(default_factory=list)
     requirements: dict[str, list[str]] = field(default_factory=dict)
+    provenance: Provenance | None = None
 
 
 class JoinOrder(Struct, frozen=True):
@@ -85,6 +102,13 @@ class JoinOrder(Struct, frozen=True):
     token: str
     host: str
     record: Record
+
+
+class AddressOrder(Struct, frozen=True):
+    """The cluster's settings with new addresses, and whether one of those is the receiver's."""
+
+    settings: InForce
+    has_moved: bool
 
 
 def digest_of(file: Path) -> str:

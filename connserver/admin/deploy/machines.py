@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from connserver.admin.deploy.backup_source import BackupSource
 from connserver.admin.deploy.domain import Domain
-from connserver.admin.deploy.network import Network, candidate_hosts, choose_network, probe
+from connserver.admin.deploy.network import Network, candidate_hosts, choose_network, probe_all
+from connserver.admin.deploy.outages import refuse_needed_disk, surveyed_outage
 from connserver.admin.deploy.plan import Plan, Release, describe_plan, plan_machine, read_release
+from connserver.admin.deploy.provenance import overwrite_warning
 from connserver.admin.deploy.roles import Roles, assign_roles, describe_nodes
 from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import Survey, survey
 from connserver.admin.host.checks.production_settings import cores_advice, useful_groups
+from connserver.admin.operations import Progress
+from connserver.cluster.outage import Outage
 from connserver.config import ClusterConfig, NodeConfig, node_ports, ranges
 from connserver.config.differences import listed
 from connserver.config.schema import StorageConfig
@@ -34,6 +38,16 @@ class Deployment:
     roles: Roles
     network: Network
     domain: Domain | None
+    outage: Outage | None
+
+    @property
+    def offered_secrets(self) -> list[str]:
+        """The changed secrets that `replacing_secrets` would accept, and has not been given yet."""
+        if self.roles.unlisted or self.roles.dead:
+            return []
+        differing = {secret for name in self.roles.members for secret in self.plans[name].differing_secrets}
+        replaced = {secret for plan in self.plans.values() for secret in plan.replaced_secrets}
+        return sorted(differing.intersection(self._first.replaceable_secrets) - replaced)
 
     @property
     def cores(self) -> int:
@@ -67,20 +81,28 @@ def plan_machines(
     backup: BackupSource | None,
     *,
     force: bool,
-    show: Callable[[str], None],
+    progress: Progress,
 ) -> Deployment:
     """Raises ClusterError. `force` discards edits on the servers, and permits a second game for a domain."""
-    release = read_release(config, show)
-    surveys = _survey_all(servers, config.cluster.name)
+    release = read_release(config, progress.show)
+    surveys, failures = _survey_all(servers, config.cluster.name)
+    if outage := surveyed_outage(surveys):
+        progress.say(str(outage))
+    if failures:
+        advice = ". If that machine is down, leave it out" if surveys else ""
+        if surveys and not outage:
+            advice += ", or name an empty one to replace it"
+        raise ConnectionLost(f"{failures[0]}{advice}")
     roles = assign_roles(surveys, config.cluster.name)
+    for newcomer in roles.newcomers:
+        refuse_needed_disk(newcomer, outage)
     plans = {}
     for name, found in surveys.items():
         try:
-            plans[name] = plan_machine(
-                release, found, backup, force=force, is_joining=name not in roles.members
-            )
+            plan = plan_machine(release, found, backup, force=force, is_joining=name not in roles.members)
         except ClusterError as error:
             raise ClusterError(f"{name}: {error}" if len(servers) > 1 else str(error)) from None
+        plans[name] = replace(plan, machines=roles.size)
     _refuse_partial_restart([plans[name] for name in roles.members], roles)
     first = plans[roles.members[0]]
     domain = _look_up_domain(first, servers, surveys)
@@ -91,21 +113,46 @@ def plan_machines(
             "one without its data. To add or replace a machine, also name those that run the game. To move "
             "the game, pass --from BACKUP; to start over, pass --force"
         )
-    network = _check_network(first, servers, surveys, roles) if roles.newcomers else Network({})
-    return Deployment(release, {each.destination: each for each in servers}, plans, roles, network, domain)
+    network = Network({})
+    if roles.newcomers or roles.moved:
+        network = _check_network(first, servers, surveys, roles)
+    by_name = {each.destination: each for each in servers}
+    return Deployment(release, by_name, plans, roles, network, domain, outage)
 
 
-def _survey_all(servers: Sequence[Server], cluster: str) -> dict[str, Survey]:
+def replacing_secrets(deployment: Deployment, secrets: Collection[str]) -> Deployment:
+    """Return a deployment that also overwrites these secret files. Raises ClusterError."""
+    roles = deployment.roles
+    replaceable = deployment.plans[roles.members[0]].replaceable_secrets
+    for secret in secrets:
+        if secret not in replaceable:
+            raise ClusterError(
+                f"--replace-secret {secret}: name a secret file that exists here and that cluster.toml uses, "
+                f"other than the DSN and the cluster secret. This game has {listed(replaceable) or 'none'}"
+            )
+        if absent := [*roles.unlisted, *roles.dead]:
+            raise ClusterError(
+                f"a new {secret} needs every machine, including {describe_nodes(absent)}; name them all"
+            )
+    plans = {
+        name: replace(plan, replaced_secrets=(*plan.replaced_secrets, *secrets))
+        for name, plan in deployment.plans.items()
+    }
+    return replace(deployment, plans=plans)
+
+
+def _survey_all(servers: Sequence[Server], cluster: str) -> tuple[dict[str, Survey], list[ConnectionLost]]:
+    """Continues after a machine that does not answer, because the others can tell whether it is needed."""
     surveys: dict[str, Survey] = {}
+    failures = []
     for server in servers:
         if server.destination in surveys:
             raise ClusterError(f"{server.destination} is named twice; name each machine once")
         try:
             surveys[server.destination] = survey(server, cluster)
         except ConnectionLost as error:
-            advice = ". If that machine is down, leave it out, or name an empty one to replace it"
-            raise ConnectionLost(f"{error}{advice if len(servers) > 1 else ''}") from None
-    return surveys
+            failures.append(error)
+    return surveys, failures
 
 
 def _refuse_partial_restart(members: Sequence[Plan], roles: Roles) -> None:
@@ -146,7 +193,7 @@ def _check_network(
         if not found.cluster.is_networked and (taken := sorted(needed & found.ports)):
             raise ClusterError(f"{name} already uses port {ranges(taken)}; stop the program that uses it")
     candidates, ports = candidate_hosts(surveys, roles), sorted(needed)
-    answers = {server.destination: probe(server, candidates, ports) for server in servers}
+    answers = probe_all(servers, candidates, ports)
     return choose_network(candidates, ports, answers)
 
 
@@ -162,6 +209,11 @@ def _needed_ports(first: Plan) -> set[int]:
 def describe_deployment(deployment: Deployment, *, grows: bool = False) -> Iterator[str]:
     """Yield the steps and warnings of a deployment as sentences."""
     roles = deployment.roles
+    for name, node in roles.moved.items():
+        yield (
+            f"Change the address of {describe_nodes([node])} to {deployment.network.hosts[name]}, because "
+            f"{name} no longer has the former one. The nodes restart one at a time."
+        )
     places = defaultdict[str, list[str]](list)
     for name in roles.members:
         for step in describe_plan(deployment.plans[name]):
@@ -207,10 +259,25 @@ def _describe_membership(deployment: Deployment) -> Iterator[str]:
         yield f"Keep {describe_nodes(absent)} in the cluster, which distributes plugins and web files."
 
 
+def _overwrite_warnings(deployment: Deployment) -> Iterator[str]:
+    release = deployment.release
+    members = (deployment.plans[name] for name in deployment.roles.members)
+    changing = (plan for plan in members if plan.edited or plan.removed or plan.changes_environment)
+    for deployed in dict.fromkeys(plan.server.record.provenance for plan in changing):
+        if deployed and (
+            warning := overwrite_warning(deployed, release.provenance, release.config.file.parent)
+        ):
+            yield warning
+
+
 def _warnings(deployment: Deployment) -> Iterator[str]:
     roles = deployment.roles
     for node in roles.dead:
-        yield f"{describe_nodes([node])} is down. Start it, or name an empty machine to replace it."
+        if deployment.outage and node.name in deployment.outage.needed_nodes:
+            yield f"{describe_nodes([node])} is down, and the game needs it. Start it, and keep its disk."
+        else:
+            yield f"{describe_nodes([node])} is down. Start it, or name an empty machine to replace it."
+    yield from _overwrite_warnings(deployment)
     if roles.size == 2:
         yield "with two machines, one has all game data, and its failure stops the game. Add a third."
     if (round_trip_ms := deployment.network.round_trip_ms) > MAX_ROUND_TRIP_MS:

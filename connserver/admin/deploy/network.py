@@ -5,15 +5,20 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from connserver.admin.deploy.roles import Roles
+from connserver.admin.deploy.scripts import script
 from connserver.admin.deploy.ssh import Server
-from connserver.admin.deploy.survey import Survey, script
+from connserver.admin.deploy.survey import Survey
 from connserver.config import ranges
 from connserver.errors import ClusterError
+
+LISTEN_S_PER_MACHINE: Final = 20
+"""Ends the listeners of a probe that was interrupted."""
 
 Answers: TypeAlias = Mapping[tuple[str, int], float]
 """The round trip in milliseconds from one machine to each host and port that it has reached."""
@@ -31,6 +36,7 @@ def candidate_hosts(surveys: Mapping[str, Survey], roles: Roles) -> dict[str, li
     """Return the possible addresses of each machine: private before public ones, and IPv4 before IPv6."""
     nodes = {name: each.cluster.node for name, each in surveys.items() if each.cluster.is_networked}
     nodes |= {each.destination: each.replaces for each in roles.newcomers if each.has_same_address}
+    nodes |= dict.fromkeys(roles.moved)
     # An address that several machines have, such as Docker's, leads each of them to itself.
     owners = Counter(address for each in surveys.values() for address in each.addresses)
     hosts = {}
@@ -41,8 +47,25 @@ def candidate_hosts(surveys: Mapping[str, Survey], roles: Roles) -> dict[str, li
     return hosts
 
 
-def probe(server: Server, candidates: Mapping[str, list[str]], ports: Sequence[int]) -> Answers:
-    """Have a machine connect to these ports of all others."""
+def probe_all(
+    servers: Sequence[Server], candidates: Mapping[str, list[str]], ports: Sequence[int]
+) -> dict[str, Answers]:
+    """Have each machine listen on those of the ports that are free, and connect to all others."""
+    seconds = str(LISTEN_S_PER_MACHINE * len(servers))
+    with ExitStack() as listeners:
+        for server in servers:
+            targets = [f"{host}/{port}" for host in candidates[server.destination] for port in ports]
+            output = server.read(script("listen.sh"), seconds, *targets)
+            listeners.callback(_end_listener, server, output.decode().removeprefix("listener").strip())
+        return {server.destination: _probe(server, candidates, ports) for server in servers}
+
+
+def _end_listener(server: Server, pid: str) -> None:
+    with suppress(ClusterError):
+        server.read('kill "$1" 2>/dev/null', pid)
+
+
+def _probe(server: Server, candidates: Mapping[str, list[str]], ports: Sequence[int]) -> Answers:
     hosts = [host for name, own in candidates.items() if name != server.destination for host in own]
     output = server.read(script("probe.sh"), *(f"{host}/{port}" for host in hosts for port in ports))
     rows = re.findall(r"reached (\S+)/(\d+) (\d+)", output.decode(errors="replace"))

@@ -15,7 +15,8 @@ from connserver import __version__
 from connserver.admin.deploy.backup_source import BackupSource, ScheduledBackup, describe_source
 from connserver.admin.deploy.cluster_settings import settings_digest, with_one_node
 from connserver.admin.deploy.game_files import GameFiles, game_files
-from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, digest_of
+from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETTINGS, Provenance, digest_of
+from connserver.admin.deploy.provenance import provenance_of
 from connserver.admin.deploy.survey import Survey
 from connserver.admin.deploy.wheel import installed_files
 from connserver.admin.host.checks.ports import listening_ports
@@ -41,6 +42,7 @@ class Release:
     files: GameFiles
     digests: dict[str, str]
     connserver: dict[str, bytes]
+    provenance: Provenance
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +57,8 @@ class Plan:
     * `groups`, `initial_groups`: the number of partition groups, now and at the first start.
     * `changes_settings`: whether the developer's part of cluster.toml differs from the server's.
     * `is_joining`: the machine gets only its environment, and the game from the cluster.
+    * `replaced_secrets`: those of the server that the operator wants overwritten.
+    * `machines`: how many the cluster has after the deployment.
     """
 
     config: ClusterConfig
@@ -71,6 +75,31 @@ class Plan:
     initial_groups: int
     changes_settings: bool
     is_joining: bool
+    provenance: Provenance
+    replaced_secrets: tuple[str, ...] = ()
+    machines: int = 1
+
+    @property
+    def edited(self) -> list[str]:
+        """`changed`, without a cluster.toml that differs only by what the cluster has written into it."""
+        if self.changes_settings or self.digests[SETTINGS] not in self.server.record.settings:
+            return self.changed
+        return [name for name in self.changed if name != SETTINGS]
+
+    @property
+    def differing_secrets(self) -> list[str]:
+        """The secrets that exist both here and on the server, with different contents."""
+        files = {SECRET_FILE: self.config.file.with_name(SECRET_FILE), **self.files.secrets}
+        common = [name for name, file in files.items() if name in self.server.files and file.is_file()]
+        return [name for name in common if digest_of(files[name]) != self.server.files[name]]
+
+    @property
+    def replaceable_secrets(self) -> list[str]:
+        """Not the cluster secret or the DSN, because game data depends on them."""
+        files = {name: file for name, file in self.files.secrets.items() if name != SECRET_FILE}
+        return [
+            name for name, file in files.items() if file != self.config.storage.dsn_file and file.is_file()
+        ]
 
     @property
     def home(self) -> str:
@@ -104,7 +133,8 @@ def read_release(config: ClusterConfig, show: Callable[[str], None]) -> Release:
     except OSError as error:
         raise ClusterError(f"{error.filename} cannot be read: {error.strerror}") from None
     show("")  # ssh may ask for a password
-    return Release(config, decode_text(config.file.read_bytes()), files, digests, installed_files())
+    settings = decode_text(config.file.read_bytes())
+    return Release(config, settings, files, digests, installed_files(), provenance_of(config.file.parent))
 
 
 def plan_machine(
@@ -142,6 +172,7 @@ def plan_machine(
         initial_groups=initial_groups,
         changes_settings=settings_digest(release.settings) != settings_digest(found.settings),
         is_joining=is_joining,
+        provenance=release.provenance,
     )
 
 
@@ -233,9 +264,9 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     is_first = not plan.server.command
     if plan.changes_environment:
         yield f"Install ConnServer {__version__} and the game's libraries in {plan.home}."
-    if plan.changed:
-        size = megabytes(sum(plan.files.public[name].stat().st_size for name in plan.changed))
-        yield f"Upload {counted(len(plan.changed), 'file')} ({size}): {_listed(plan.changed)}."
+    if plan.edited:
+        size = megabytes(sum(plan.files.public[name].stat().st_size for name in plan.edited))
+        yield f"Upload {counted(len(plan.edited), 'file')} ({size}): {_listed(plan.edited)}."
     if note := files_note(plan.config):
         yield f"Note: {note.rstrip('.')}."
     if plan.removed:
@@ -274,10 +305,16 @@ def _describe_secrets(plan: Plan) -> Iterator[str]:
                 f"Generate {name} in this directory, and upload it. Keep it: a restore needs it. If this "
                 f"directory is temporary, as in CI, {download}."
             )
-    for name, file in {SECRET_FILE: key, **plan.files.secrets}.items():
-        if name in plan.server.files and file.is_file() and digest_of(file) != plan.server.files[name]:
-            remedy = "A restore needs it, so download" if name == SECRET_FILE else "To change it, overwrite"
-            yield f"Keep the server's {name}, which differs from yours. {remedy} {plan.home}/{GAME}/{name}."
+    for name in plan.differing_secrets:
+        keep = f"Keep the server's {name}, which differs from yours."
+        if name in plan.replaced_secrets:
+            yield f"REPLACE the server's {name} with yours."
+        elif name in plan.replaceable_secrets:
+            yield f"{keep} To deploy yours, pass --replace-secret {name}."
+        elif name == SECRET_FILE:
+            yield f"{keep} A restore needs it, so {download}."
+        else:
+            yield f"{keep} To change it, overwrite {plan.home}/{GAME}/{name}."
     if plan.backup is not None and SECRET_FILE not in {*plan.secrets, *plan.server.files}:
         yield f"There is no {SECRET_FILE} here, so you must set the secrets of your plugins again."
 

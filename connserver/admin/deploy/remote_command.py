@@ -21,9 +21,8 @@ def ask_server(server: Server, cluster: str, words: Sequence[str], found: Survey
     command = server_command(server, cluster, [*words, "--json"], found)
     lines: list[str] = []
     if server.run(command, lines.append):
-        for first in range(len(lines)):  # the login shell may print something first
-            with suppress(ValueError):
-                return json.loads("\n".join(lines[first:]))
+        with suppress(ValueError):
+            return json.loads("\n".join(lines))
     raise ClusterError(f"`cs-cluster {words[0]}` has failed on {server.destination}; see its message above")
 
 

@@ -10,10 +10,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import combinations
 
-from connserver.admin.deploy.survey import Survey
+from connserver.admin.deploy.survey import ClusterView, Survey
 from connserver.config import NodeConfig
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
+from connserver.util.addresses import is_loopback, packed_address
+from connserver.util.resolver import is_address
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +32,14 @@ class Roles:
     """`members` have the game, or get it first; the first of them invites the `newcomers`.
 
     The nodes that were left out, and stay in the cluster, are `unlisted` or, if they are down, `dead`.
+    `moved` has the nodes of the members that no longer have their address.
     """
 
     members: list[str]
     newcomers: list[Newcomer]
     unlisted: list[NodeConfig] = field(default_factory=list)
     dead: list[NodeConfig] = field(default_factory=list)
+    moved: dict[str, NodeConfig] = field(default_factory=dict)
 
     @property
     def size(self) -> int:
@@ -49,32 +53,49 @@ def assign_roles(surveys: Mapping[str, Survey], cluster: str) -> Roles:
         if surveys[first].identity == surveys[second].identity:
             raise ClusterError(f"{first} and {second} are the same machine; name each machine once")
     members = [name for name, each in surveys.items() if each.has_data or each.command] or [*surveys][:1]
-    members.sort(key=lambda name: (-surveys[name].cluster.number, not surveys[name].cluster.live))
+    members.sort(key=lambda name: (-surveys[name].cluster.settings.number, not surveys[name].cluster.live))
     empty = [name for name in surveys if name not in members]
     _refuse_strangers({name: surveys[name] for name in members}, cluster)
-    view = surveys[members[0]].cluster
-    if not view.is_networked:
+    if not surveys[members[0]].cluster.is_networked:
         return Roles(members, [*map(Newcomer, empty)])
-    live = {node for name in members for node in surveys[name].cluster.live}
-    present = {surveys[name].cluster.node for name in members}
-    absent = [node for node in view.nodes if node not in present]
+    roles = _roles_of_members({name: surveys[name] for name in members})
+    return _with_newcomers(roles, surveys, cluster) if empty else roles
+
+
+def _roles_of_members(members: Mapping[str, Survey]) -> Roles:
+    view = next(iter(members.values())).cluster
+    moved = _find_moved(members)
+    live = {node for name, each in members.items() if name not in moved for node in each.cluster.live}
+    present = {_node_name(each.cluster) for each in members.values()}
+    absent = [node for node in view.nodes if node.name not in present]
     # If no member runs, nothing is known about the others.
     dead = [node for node in absent if live and node.name not in live]
     unlisted = [node for node in absent if node not in dead]
-    if empty and unlisted:
+    return Roles([*members], [], unlisted, dead, moved)
+
+
+def _with_newcomers(roles: Roles, surveys: Mapping[str, Survey], cluster: str) -> Roles:
+    empty = [name for name in surveys if name not in roles.members]
+    view = surveys[roles.members[0]].cluster
+    live = {node for each in surveys.values() for node in each.cluster.live}
+    if roles.moved:
+        raise ClusterError(
+            f"the address of {listed([*roles.moved])} has changed; deploy without {listed(empty)} first"
+        )
+    if unlisted := roles.unlisted:
         raise ClusterError(
             f"{describe_nodes(unlisted)} may still be running, and `deploy` replaces only a machine that the "
             f"others report as down. To add {listed(empty)}, name all machines of {cluster}; `cs-cluster "
             "node remove` on a server retires one afterwards"
         )
-    if empty and any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in view.replicas):
+    if any(2 * len(live.intersection(nodes)) <= len(nodes) for nodes in view.replicas):
         raise ClusterError(
             f"{cluster} has lost its majority, so no machine can join. Start the other machines, or see "
             '"Recovering from lost logs" in the manual'
         )
-    newcomers = _pair({name: surveys[name] for name in empty}, dead)
+    newcomers = _pair({name: surveys[name] for name in empty}, roles.dead)
     replaced = [each.replaces for each in newcomers]
-    return Roles(members, newcomers, unlisted, [node for node in dead if node not in replaced])
+    return Roles(roles.members, newcomers, dead=[node for node in roles.dead if node not in replaced])
 
 
 def describe_nodes(nodes: list[NodeConfig]) -> str:
@@ -88,17 +109,54 @@ def _refuse_strangers(members: Mapping[str, Survey], cluster: str) -> None:
     views = {name: each.cluster for name, each in members.items()}
     for (first, one), (second, other) in combinations(views.items(), 2):
         is_shared = one.is_networked and other.is_networked and len({one.id, other.id} - {""}) < 2
-        if not is_shared or one.node == other.node:
+        if not is_shared or _node_name(one) == _node_name(other):
             raise ClusterError(
                 f"{first} and {second} each have their own game data of {cluster}, which cannot be merged. "
                 f"Leave one out. To let it join without its data, {remedy}"
             )
     newest = next(iter(views.values()))
-    for name, view in views.items():
-        if newest.is_networked and view.node not in newest.nodes:
+    for name, member in members.items():
+        if newest.is_networked and not _is_listed(member, newest):
             raise ClusterError(
                 f"{name} was removed from {cluster}. Leave it out. To let it join again, {remedy}"
             )
+
+
+def _node_name(view: ClusterView) -> str:
+    return view.node.name if view.node else ""
+
+
+def _is_listed(member: Survey, newest: ClusterView) -> bool:
+    if member.cluster.node in newest.nodes:
+        return True
+    # An interrupted deployment may have told only the others of this machine's new address.
+    name = _node_name(member.cluster)
+    return any(node.name == name and node.host in member.addresses for node in newest.nodes)
+
+
+def _find_moved(members: Mapping[str, Survey]) -> dict[str, NodeConfig]:
+    moved = {}
+    for name, member in members.items():
+        node = member.cluster.node
+        if node is None or not _lacks_address(member, node.host):
+            continue
+        is_heard = any(node.name in each.cluster.live for each in members.values() if each is not member)
+        if len(member.cluster.live) > 1 and (is_heard or len(members) == 1):
+            continue  # the address works, although `hostname -I` omits it
+        if is_heard:
+            raise ClusterError(
+                f"{name} has the data of {describe_nodes([node])}, but that node is running on another "
+                "machine. Name that machine instead, or shut it down"
+            )
+        moved[name] = node
+    return moved
+
+
+def _lacks_address(member: Survey, host: str) -> bool:
+    """Nodes follow the changes of a DNS name by themselves."""
+    if not member.addresses or not is_address(host) or is_loopback(host):
+        return False
+    return packed_address(host) not in map(packed_address, member.addresses)
 
 
 def _pair(empty: Mapping[str, Survey], dead: list[NodeConfig]) -> list[Newcomer]:

@@ -7,24 +7,24 @@ import re
 import tomllib
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Collection
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from pathlib import Path
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
 
 from connserver.admin.deploy.layout import GAME, HOME_PREFIX, SETTINGS, Record
-from connserver.admin.deploy.ssh import Server, quote_answer
+from connserver.admin.deploy.scripts import script
+from connserver.admin.deploy.ssh import Server
+from connserver.cluster.admin_api.status import Status
 from connserver.cluster.states import GONE
 from connserver.config import ClusterConfig, NodeConfig, is_one_machine
+from connserver.config.active_settings import InForce
 from connserver.config.shared import with_shared
 from connserver.errors import ClusterError
+from connserver.protocol.records import convert
 from connserver.util.text_file import decode_text
 
-MARKER: Final = b"\0connserver-survey\0"
-"""Separates the survey from what the user's shell prints at its start."""
 OLDEST_PYTHON: Final = (3, 11)
 SUPPORTED: Final = "use Debian 12, Ubuntu 24.04 or a later release"
 
@@ -34,18 +34,28 @@ class ClusterView:
     """What a server knows of its cluster.
 
     * `id`, `groups`: from its stored placement.
-    * `number`, `nodes`: the version of its newest settings, and the names and addresses that they list.
+    * `settings`, `nodes`: its newest settings, and the names and addresses that they list.
     * `node`: its own, or None if it was removed.
-    * `live`, `replicas`: the nodes that are not down, and those of each group. Empty unless its node runs.
+    * `status`: None unless its node answers. `is_stopped`: its service is known not to run.
     """
 
     id: str = ""
     groups: int = 0
-    number: int = 0
+    settings: InForce = field(default_factory=InForce)
     nodes: tuple[NodeConfig, ...] = ()
     node: NodeConfig | None = None
-    live: Collection[str] = ()
-    replicas: Collection[Collection[str]] = ()
+    status: Status | None = None
+    is_stopped: bool = False
+
+    @property
+    def live(self) -> list[str]:
+        """The nodes that it does not see as down."""
+        return [node.name for node in self.status.nodes if node.state not in GONE] if self.status else []
+
+    @property
+    def replicas(self) -> list[list[str]]:
+        """The nodes of each group."""
+        return [group.replicas for group in self.status.groups] if self.status else []
 
     @property
     def is_networked(self) -> bool:
@@ -86,17 +96,9 @@ class Survey:
     cluster: ClusterView
 
 
-def script(name: str) -> str:
-    """Read a shell script of this package. Line ends are converted, in case Git has changed them."""
-    return Path(__file__).with_name(name).read_text(encoding="utf-8")
-
-
 def survey(server: Server, cluster: str) -> Survey:
     """Raises ClusterError if the server is unsuitable."""
-    greeting, marker, output = server.read(script("survey.sh"), cluster).partition(MARKER)
-    if not marker:
-        reason = quote_answer(greeting) or "check its login shell"
-        raise ClusterError(f"{server.destination} does not run commands; {reason}")
+    output = server.read(script("survey.sh"), cluster, script("server/status_probe.py"))
     fields, files = defaultdict[str, str](str), {}
     for entry in output.decode(errors="replace").split("\0"):
         if match := re.fullmatch(r"([0-9a-f]{64})  \./(.+)", entry, re.DOTALL):
@@ -136,12 +138,10 @@ def _cluster_view(fields: defaultdict[str, str]) -> ClusterView:
     views = [
         _node_view(match[1], fields) for key in [*fields] if (match := re.match("node/(.+)/settings", key))
     ]
-    view = max(views, key=lambda each: (each.number, each.node is not None), default=ClusterView())
-    with suppress(ValueError, KeyError):
-        status = json.loads(fields["status"])
-        live = [node["name"] for node in status["nodes"] if node["state"] not in GONE]
-        view = replace(view, live=live, replicas=[group["replicas"] for group in status["groups"]])
-    return view
+    view = max(views, key=lambda each: (each.settings.number, each.node is not None), default=ClusterView())
+    with suppress(ValueError):
+        view = replace(view, status=convert(json.loads(fields["status"]), Status))
+    return replace(view, is_stopped=fields["status"] == "stopped")
 
 
 def _node_view(name: str, fields: defaultdict[str, str]) -> ClusterView:
@@ -153,9 +153,9 @@ def _node_view(name: str, fields: defaultdict[str, str]) -> ClusterView:
             each.name: NodeConfig(name=each.name, host=each.host, gossip_port=each.gossip_port)
             for each in config.nodes
         }
-        view = ClusterView(
-            number=stored["in_force"]["number"], nodes=(*nodes.values(),), node=nodes.get(name)
-        )
+        active = stored["in_force"]
+        settings = InForce(active["number"], active["text"] or stored["file"], active.get("former", ""))
+        view = ClusterView(settings=settings, nodes=(*nodes.values(),), node=nodes.get(name))
         placement = json.loads(fields[f"node/{name}/placement"].partition("\n")[0])
         view = replace(view, id=placement["id"], groups=len(placement["groups"]))
     return view

@@ -1,5 +1,5 @@
-# Describes this server for the deployment of the cluster $1, and changes nothing.
-# Prints fields that end with a NUL: a marker, then KEY=VALUE, then the output of sha256sum.
+# Describes this server for the deployment of the cluster $1, and changes nothing. $2 is status_probe.py.
+# Prints fields that end with a NUL: KEY=VALUE, then the output of sha256sum.
 set -eu
 home=/opt/connserver-$1
 if [ -f "$home/lock" ] && ! flock -n "$home/lock" true; then
@@ -7,7 +7,6 @@ if [ -f "$home/lock" ] && ! flock -n "$home/lock" true; then
   flock "$home/lock" true
 fi
 field() { printf '%s=%s\0' "$1" "$2"; }
-printf '\0connserver-survey\0'
 field system "$(. /etc/os-release && echo "$PRETTY_NAME")"
 field apt "$(command -v apt-get)"
 field systemd "$([ -d /run/systemd/system ] && echo yes)"
@@ -28,8 +27,8 @@ done
 settings=$home/game/cluster.toml
 field settings "$(base64 "$settings" 2>/dev/null)"
 field local "$(cat "$home/game/local.toml" 2>/dev/null)"
-if [ -n "$command" ] && grep -qsw host "$state"/*/settings; then
-  field status "$("${command%% *}" -P -m connserver.cli --cluster "$settings" status --json </dev/null 2>/dev/null)"
+if [ -n "$command" ]; then
+  field status "$("${command%% *}" -P -c "$2" "$settings" </dev/null 2>/dev/null)"
 fi
 field environments "$(ls "$home"/environments/*/".complete-$python" 2>/dev/null)"
 field services "$(ls /etc/systemd/system/connserver-*.service 2>/dev/null)"

@@ -1,6 +1,7 @@
 """Carries out the steps of an update, and undoes them if one fails. All effects go through `Machines`.
 
-A single server runs this itself. For several, it runs on the developer's machine.
+A single server runs this itself. For several, it runs on the developer's machine, and a server that loses
+its connection during a stop continues with `rescue`.
 
 Invariant: what a failure's message says about the serving version was observed afterwards.
 """
@@ -9,14 +10,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 
 from connserver.admin.deploy.layout import TakenOver
 from connserver.admin.deploy.order import RESTARTS, Action, Step, on_each
+from connserver.admin.deploy.ssh import ConnectionLost
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
+
+RESTARTS_ITSELF: Final = (
+    "A machine that has lost its connection starts the game by itself, with the previous version unless the "
+    "new one already serves"
+)
 
 
 class Observation(Struct, frozen=True, kw_only=True):
@@ -54,11 +61,44 @@ def carry_out(steps: Sequence[Step], machines: Machines, say: Callable[[str], No
             say(f"Failed: {error}")
             recovery = _Recovery(machines, say)
             recovery.run(steps[:count], steps[count:])
-            sentences = [str(error).rstrip("."), *_describe_state(_observe(machines), machines.names)]
+            observed = _observe(machines)
+            sentences = [str(error).rstrip("."), *_describe_state(observed, machines.names)]
+            if isinstance(error, ConnectionLost) and step.machine not in observed:
+                sentences.append(f"{machines.names[step.machine]} may still complete its last step")
+            has_stopped = recovery.has_stopped or Action.STOP in {*done, step.action}
+            is_cut_off = len(machines.names) > 1 and len(observed) < len(machines.names)
+            if has_stopped and is_cut_off:
+                sentences.append(RESTARTS_ITSELF)
             if recovery.problems:
                 sentences.append(f"Not everything could be repaired: {recovery.problems[0].rstrip('.')}")
+            if recovery.problems or is_cut_off:
                 sentences.append("See `cs-cluster status` on the server, and deploy again")
             raise ClusterError(". ".join(sentences)) from None
+
+
+def rescue(perform: Callable[[Step], None], works: Callable[[], bool], say: Callable[[str], None]) -> None:
+    """Bring back one machine, without knowing how far the update has come on the others.
+
+    `works` waits until the game is served, and fails if this machine is stopped or cannot load its plugins.
+    All machines try the previous version first, and so end with it unless the game data has the new plugins.
+    """
+
+    def start(*, is_undo: bool) -> bool:
+        say(f"The connection was lost; starting the {'previous' if is_undo else 'new'} version")
+        try:
+            for step in on_each([0], Action.STOP, Action.FILES, Action.START, is_undo=is_undo):
+                perform(step)
+        except ClusterError as error:
+            say(f"Failed: {error}")
+            return False
+        return True
+
+    if works():
+        return
+    if start(is_undo=True) and works():
+        return
+    if not start(is_undo=False):
+        start(is_undo=True)  # it may have lacked only the other machines
 
 
 class _Recovery:
@@ -66,12 +106,15 @@ class _Recovery:
 
     def __init__(self, machines: Machines, say: Callable[[str], None]) -> None:
         self.problems: list[str] = []
+        self.has_stopped = False
         self._machines = machines
         self._say = say
         self._observed = _observe(machines)
         self._reachable = sorted(self._observed, key=lambda machine: not self._observed[machine].is_serving)
 
     def run(self, attempted: Sequence[Step], remaining: Sequence[Step]) -> None:
+        if not self._reachable:
+            return
         actions = [*dict.fromkeys(step.action for step in attempted)]
         if Action.START in actions and any(each.new_plugins for each in self._observed.values()):
             # Players have written data since the start, and no running version could check the way back.
@@ -142,6 +185,7 @@ class _Recovery:
         return len(self.problems) == count
 
     def _succeeds(self, step: Step) -> bool:
+        self.has_stopped |= step.action is Action.STOP
         try:
             self._machines.perform(step)
         except ClusterError as error:
@@ -160,6 +204,8 @@ def _observe(machines: Machines) -> dict[int, Observation]:
 
 
 def _describe_state(observed: Mapping[int, Observation], names: Sequence[str]) -> list[str]:
+    if not observed:
+        return ["The update is INCOMPLETE, and no machine answers, so the state of the game is NOT known"]
     serving = {names[machine]: each for machine, each in observed.items() if each.is_serving}
     if not serving:
         return ["The game is NOT serving" if len(observed) == len(names) else "The game may NOT be serving"]

@@ -35,8 +35,8 @@ from connserver.admin.deploy.layout import (
 )
 from connserver.admin.deploy.order import Action, Facts, Step, decide, describe, needs_stop
 from connserver.admin.deploy.plan import Plan
+from connserver.admin.deploy.scripts import script
 from connserver.admin.deploy.ssh import ConnectionLost, Server
-from connserver.admin.deploy.survey import script
 from connserver.admin.deploy.update import Observation, carry_out
 from connserver.admin.deploy.wheel import WHEEL_NAME, build_wheel, lock_files
 from connserver.admin.operations import Progress
@@ -74,8 +74,15 @@ class Prepared:
         def send(stream: IO[bytes]) -> None:
             stream.write(input)
 
-        words = ["sh", f"{self.upload}/install.sh", stage, self.plan.environment, *arguments]
+        words = [*self._stage(stage), *arguments]
         return run_stage(self.server, words, lambda line: self.progress.say(prefix + line), send)
+
+    def guard(self) -> None:
+        """Have the machine start the game by itself if the connection ends while the upload exists."""
+        self.server.guard(self._stage("rescue"))
+
+    def _stage(self, stage: str) -> list[str]:
+        return ["sh", f"{self.upload}/install.sh", stage, self.plan.environment]
 
     def discard(self) -> None:
         """Delete the upload. If that fails, a later deployment does it."""
@@ -155,7 +162,12 @@ def _update_several(prepared: Sequence[Prepared], progress: Progress) -> bool:
         raise
     finally:
         machines.allow_interruption()
-    results = [machines.run(machine, "conclude") for machine in range(len(prepared))]
+    try:
+        results = [machines.run(machine, "conclude") for machine in range(len(prepared))]
+    except ConnectionLost as error:
+        raise ClusterError(
+            f"{error}. The new version is serving; deploy again for the final checks"
+        ) from None
     return all(msgspec.json.decode(result, type=bool) for result in results)
 
 
@@ -167,13 +179,20 @@ class _RemoteMachines:
         self._prepared = prepared
         self._lost: set[int] = set()
         """The machines that a recovery has given up, because each attempt would wait for a timeout."""
+        self._guarded: set[int] = set()
         self._on_interrupt = signal.getsignal(signal.SIGINT)
 
     def allow_interruption(self) -> None:
         signal.signal(signal.SIGINT, self._on_interrupt)
 
     def perform(self, step: Step) -> None:
-        # `ssh` inherits that the signal is ignored; a handler would not protect it.
+        # A machine whose files have changed for a stop could not even restart by itself.
+        needs_guard = step.action is Action.STOP or (
+            step.action is Action.FILES and stops_game(self._prepared)
+        )
+        if needs_guard and step.machine not in self._guarded:
+            self._prepared[step.machine].guard()
+            self._guarded.add(step.machine)
         if step.action is Action.STOP and signal.signal(signal.SIGINT, signal.SIG_IGN) != signal.SIG_IGN:
             self._prepared[0].progress.say("Ctrl-C is ignored until the game has started again.")
         self.run(step.machine, "step", msgspec.json.encode(step).decode())
@@ -226,6 +245,7 @@ def run_stage(
 
 def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[Entry]:
     secrets = sorted({*plan.files.secrets, *plan.secrets})
+    replaced = tuple(name for name in plan.differing_secrets if name in plan.replaced_secrets)
     manifest = Manifest(
         files=plan.digests,
         secrets=secrets,
@@ -234,11 +254,16 @@ def _entries(plan: Plan, *, allow_deletion: bool, allow_harm: bool) -> Iterator[
         is_joining=plan.is_joining,
         drops_nodes=plan.drops_nodes,
         selection=astuple(plan.backup.selection) if isinstance(plan.backup, ScheduledBackup) else (),
+        replaced_secrets=replaced,
+        provenance=plan.provenance,
+        follows=plan.server.record.provenance,
+        machines=plan.machines,
     )
     yield MANIFEST, msgspec.json.encode(manifest), PUBLIC
     yield "install.sh", script("install.sh").encode(), PUBLIC
     yield from ((f"{GAME}/{name}", plan.files.public[name], PUBLIC) for name in plan.changed)
     yield from ((f"{GAME}/{name}", file, PRIVATE) for name, file in plan.secrets.items())
+    yield from ((f"{GAME}/{name}", plan.files.secrets[name], PRIVATE) for name in replaced)
     if plan.connserver:
         yield WHEEL_NAME, build_wheel(plan.connserver), PUBLIC
         yield from ((name, content, PUBLIC) for name, content in lock_files().items())

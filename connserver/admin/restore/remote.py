@@ -211,7 +211,6 @@ class DeployedGame:
 
     @contextmanager
     def _uninterrupted(self) -> Iterator[None]:
-        """`ssh` inherits that the signal is ignored; a handler would not protect it."""
         before = signal.signal(signal.SIGINT, signal.SIG_IGN)
         try:
             self._progress.say("Ctrl-C is ignored until the game has started again.")

@@ -43,9 +43,13 @@ class RcloneServer:
         self._process: subprocess.Popen[str] | None = None
         self._port = 0
         self._password = ""
+        self._config_version: object = None
 
     def upload(self, name: str, directory: Path) -> None:
         """Copy a new file of a directory. Raises ClusterError."""
+        if (version := self._remote.config_version) != self._config_version:
+            self._config_version = version
+            self.close()  # it would keep uploading to the former account
         if self._process is None or self._process.poll() is not None:
             self._start()
         request = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -27,13 +28,14 @@ class Commands:
     python: Path
     directory: Path
 
-    def run(self, *words: str | Path, timeout_s: float = 0) -> None:
-        """Run a command, and show its output, indented."""
+    def run(self, *words: str | Path, timeout_s: float = 0, omit: Sequence[str] = ()) -> None:
+        """Run a command, and show its output, indented, except for lines that contain a text of `omit`."""
+        # These two warnings are about plugins and libraries that the deployment changes next.
+        omit = [*omit, PLUGINS_STAY, f"; {INSTALL_THEM}"]
         with self._start(words, stderr=subprocess.STDOUT, timeout_s=timeout_s) as process:
             assert process.stdout is not None
             for line in process.stdout:
-                # These two warnings are about plugins and libraries that the deployment changes next.
-                if PLUGINS_STAY not in line and f"; {INSTALL_THEM}" not in line:
+                if not any(text in line for text in omit):
                     print(f"  {self._for_developer(line)}", end="")
         if process.returncode:
             raise ClusterError(

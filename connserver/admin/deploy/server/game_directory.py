@@ -13,13 +13,15 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import msgspec
+from msgspec.structs import replace
 
 from connserver import system
 from connserver.admin.deploy.cluster_settings import settings_digest
 from connserver.admin.deploy.layout import GAME, MANIFEST, RECORD, SETTINGS, Manifest, Record, digest_of
+from connserver.admin.deploy.provenance import describe_provenance
 from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError
-from connserver.util.files import replacing
+from connserver.util.files import Owner, give_file, replacing
 from connserver.util.text_file import decode_text
 
 
@@ -37,6 +39,13 @@ class GameDirectory:
 
     def stage(self) -> None:
         """Complete the upload with the files that have not changed. Raises ClusterError."""
+        deployed = self.record.provenance
+        if deployed is not None and deployed != self.manifest.follows:
+            raise ClusterError(f"another version was just {describe_provenance(deployed)}; deploy again")
+        for name in self.manifest.replaced_secrets:  # the service must be able to read it at once
+            status = (self.path / name).stat()
+            (self.staged / name).chmod(status.st_mode & 0o777)
+            give_file(self.staged / name, Owner(status.st_uid, status.st_gid))
         for name, digest in self.manifest.files.items():
             file = self.staged / name
             if not file.exists() and (self.path / name).is_file():
@@ -67,17 +76,17 @@ class GameDirectory:
         new, secrets = self._staged_record(), self.manifest.secrets
         names = sorted({*self.record.files, *new.files} - {*secrets})
         # Recorded first, so that a deployment after a power failure knows which files are not the server's.
-        self._write_record(Record(names, [*self.record.settings, *new.settings], new.requirements))
+        self._write_record(replace(new, files=names, settings=[*self.record.settings, *new.settings]))
         if not self._previous.exists():
             copy = Path(mkdtemp(dir=self.upload))
-            for name in names:
+            for name in (*names, *self.manifest.replaced_secrets):
                 if (self.path / name).is_file():
                     _link(self.path / name, copy / name)
             copy.replace(self._previous)
         for name in secrets:
             if not os.path.lexists(self.path / name):
                 _move(self.staged / name, self.path / name)
-        self._mirror(self.staged, new.files)
+        self._mirror(self.staged, [*new.files, *self.manifest.replaced_secrets])
         self._switched.mkdir(exist_ok=True)
 
     def commit(self) -> None:
@@ -86,12 +95,14 @@ class GameDirectory:
 
     def record_requirements(self, requirements: dict[str, list[str]]) -> None:
         """See `Record`."""
-        self._write_record(Record(self.record.files, self.record.settings, requirements))
+        self._write_record(replace(self.record, requirements=requirements))
 
     def restore(self) -> None:
-        """Undo `switch`, also a partial one or that of another process. Secrets stay."""
+        """Undo `switch`, also a partial one or that of another process. New secrets stay."""
         if self._previous.exists():
             self._mirror(self._previous, _names(self._previous))
+            with suppress(OSError):  # a full disk must not prevent the way back
+                self._write_record(replace(self.record, provenance=self.manifest.follows))
         if self.is_switched:
             self._switched.rmdir()
 
@@ -99,9 +110,8 @@ class GameDirectory:
         """The staged cluster.toml differs from the uploaded one if it has got the cluster's nodes."""
         text = decode_text((self.staged / SETTINGS).read_bytes())
         settings = [self.manifest.files[SETTINGS], digest_of(self.staged / SETTINGS), settings_digest(text)]
-        return Record(
-            sorted({*_names(self.staged)} - {*self.manifest.secrets}), settings, self.record.requirements
-        )
+        files = sorted({*_names(self.staged)} - {*self.manifest.secrets})
+        return Record(files, settings, self.record.requirements, self.manifest.provenance)
 
     def _mirror(self, source: Path, names: list[str]) -> None:
         for name in sorted({*self.record.files} - {*names}):

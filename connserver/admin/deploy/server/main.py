@@ -17,6 +17,7 @@ from connserver.admin.deploy.layout import LOG, REPLY_MARKER, Reply, TakenOver
 from connserver.admin.deploy.order import Step
 from connserver.admin.deploy.server import membership
 from connserver.admin.deploy.server.activation import activate, conclude, link_program
+from connserver.admin.deploy.server.addresses import adopt_addresses, await_addresses
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.preparation import prepare
 from connserver.admin.deploy.server.steps import ThisMachine
@@ -33,7 +34,7 @@ def main(stage: str, upload: Path, arguments: Sequence[str]) -> Reply:
         with suppress(OSError), (upload.parents[1] / LOG).open("a", encoding="utf-8") as log:
             log.write(f"Failed: {error}\n")  # the developer's command prints it
         reply = Reply(error=str(error), is_taken_over=isinstance(error, TakenOver))
-    if (stage == "prepare" and reply.error) or stage in ("activate", "conclude"):
+    if (stage == "prepare" and reply.error) or stage in ("activate", "conclude", "rescue"):
         shutil.rmtree(upload, ignore_errors=True)
     return reply
 
@@ -48,6 +49,13 @@ def _run(stage: str, game: GameDirectory, arguments: Sequence[str]) -> str:
         case "step":
             ThisMachine(game).perform(msgspec.json.decode(arguments[0], type=Step))
             link_program(game)
+        case "rescue":
+            ThisMachine(game).rescue()
+            link_program(game)
+        case "adopt-addresses":
+            adopt_addresses(game)
+        case "await-addresses":
+            await_addresses(game)
         case "mark":
             ThisMachine(game).mark()
         case "observe":

@@ -21,6 +21,7 @@ from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.steps import begin_update, service_of
 from connserver.admin.deploy.wheel import locked_versions
+from connserver.admin.host.checks.production_settings import FEW_MACHINES
 from connserver.admin.host.deletions import deletions_at_start
 from connserver.admin.restore.source import Selection, describe_moment, fetch
 from connserver.config import load_cluster
@@ -53,11 +54,11 @@ def prepare(game: GameDirectory) -> Facts | None:
     if former or not Path(sys.prefix, COMPLETE).exists():  # an earlier attempt may have had no backup
         _complete_environment(game, commands)
     if game.manifest.is_joining:
-        return None  # it has no secrets yet, and `node join` checks the machine
+        return None  # it lacks its secrets or its address, and is checked once it has them
     _compile_plugins(game.staged / SETTINGS, commands)
     print("Checking the game for production")
     with game.with_own_files():
-        commands.run("check", "--production")
+        commands.run("check", "--production", omit=[FEW_MACHINES] if game.manifest.machines >= 3 else [])
         deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
     if deletions and not game.manifest.allow_deletion:
         raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")

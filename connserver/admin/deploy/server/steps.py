@@ -34,13 +34,14 @@ from connserver.admin.deploy.server.outcome import (
     has_certificate,
     job_alerts,
 )
-from connserver.admin.deploy.update import Observation
+from connserver.admin.deploy.update import Observation, rescue
+from connserver.admin.host.blockers import find_blockers
 from connserver.admin.host.last_copy import protect_last_copies
-from connserver.admin.host.readiness import READY_TIMEOUT_S
+from connserver.admin.host.readiness import READY_TIMEOUT_S, why_not_ready
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.host.service import system_unit, unit_name
-from connserver.admin.polling import until
+from connserver.admin.polling import attempts, until
 from connserver.cluster.states import GONE
 from connserver.config import ClusterConfig, Locations, load_cluster
 from connserver.config.load import load_for_other_host
@@ -231,8 +232,28 @@ class ThisMachine:
         if is_service_running(self._game) and is_served(config := self._config):
             with Admin(config, Locations(config), lazy=True) as admin:
                 protect_last_copies(admin, [[node.name for node in config.nodes]], print)
-        if subprocess.run(["systemctl", "stop", self._unit.name], check=False).returncode:
-            raise ClusterError(f"`systemctl stop {self._unit.name}` has failed; see its message above")
+        stop_service(self._unit.name)
+
+    def rescue(self) -> None:
+        """Continue without the developer's machine, which has disconnected during a stop."""
+        if self._installed != self._new:
+            self._game.restore()  # the previous environment may not start with the new files
+        rescue(self.perform, self._works, print)
+
+    def _works(self) -> bool:
+        if not is_service_running(self._game):
+            return False
+        config = self._config
+        nodes = [node.name for node in config.host_nodes]
+        can_load = True
+        with Admin(config, Locations(config), lazy=True) as admin:
+            for _ in attempts(admin.clock, READY_TIMEOUT_S, POLL_INTERVAL_S):
+                if (status := try_status(admin)) is None:
+                    continue
+                can_load = not find_blockers(status, nodes).unloadable
+                if not any(why_not_ready(status, node) for node in nodes) and is_served(config):
+                    return True
+        return can_load and is_served(config)  # a worker that only loads slowly needs no other version
 
     def _serves_within(self, timeout_s: float) -> bool:
         return is_service_running(self._game) and bool(
@@ -257,6 +278,12 @@ class ThisMachine:
             has_new_files=game.is_switched,
             has_new_environment=self._installed != self._old,
         )
+
+
+def stop_service(name: str) -> None:
+    """Raises ClusterError."""
+    if subprocess.run(["systemctl", "stop", name], check=False).returncode:
+        raise ClusterError(f"`systemctl stop {name}` has failed; see its message above")
 
 
 def start_service(commands: Commands, account: str) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_network
 from pathlib import Path
+from typing import Final
 from urllib.parse import urlsplit
 
 from connserver import system
@@ -15,6 +16,8 @@ from connserver.cluster.capacity import suggested_groups
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.reading import Problem
 from connserver.util.addresses import is_loopback
+
+FEW_MACHINES: Final = "the failure of one machine stops the game"
 
 
 def setting_faults(config: ClusterConfig) -> Iterator[Problem]:
@@ -110,8 +113,7 @@ def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
         copies = "" if config.backup.copy_to else "keep backups elsewhere, or "
         yield Problem(
             ("nodes",),
-            f"the failure of one machine stops the game; {copies}grow to three machines with `cs-cluster "
-            "deploy` or `node invite`",
+            f"{FEW_MACHINES}; {copies}grow to three machines with `cs-cluster deploy` or `node invite`",
         )
         if config.replication.durability == "process":
             yield Problem(

@@ -9,11 +9,12 @@ import subprocess
 import sys
 import zipfile
 from base64 import b64encode
+from contextlib import nullcontext
 from hashlib import sha256
 from importlib import metadata
 from io import BytesIO
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import msgspec
 import pytest
@@ -26,17 +27,18 @@ from connserver.admin.backup.extract import extract_backup
 from connserver.admin.deploy import plan as planning
 from connserver.admin.deploy import upload
 from connserver.admin.deploy.game_files import game_files
-from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Record
+from connserver.admin.deploy.layout import BACKUP, RECORD, Manifest, Provenance, Record
 from connserver.admin.deploy.order import Facts
 from connserver.admin.deploy.plan import describe_plan
+from connserver.admin.deploy.scripts import script
 from connserver.admin.deploy.server import activation, preparation
 from connserver.admin.deploy.server.commands import Commands
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.membership import with_cluster_nodes
 from connserver.admin.deploy.server.preparation import COMPLETE, remove_other_environments
 from connserver.admin.deploy.ssh import Server
-from connserver.admin.deploy.survey import MARKER, script
 from connserver.admin.deploy.wheel import LOCKS, build_wheel, installed_files, locked_versions
+from connserver.admin.host.checks.production_settings import setting_advice
 from connserver.admin.operations import ignore
 from connserver.config.load import load_for_other_host
 from connserver.errors import ClusterError
@@ -90,11 +92,7 @@ class SurveyedServer(Server):
         self.fields = FRESH | fields
 
     def read(self, script: str, *arguments: str) -> bytes:
-        return (
-            b"Welcome!\n"
-            + MARKER
-            + "".join(f"{key}={value}\0" for key, value in self.fields.items()).encode()
-        )
+        return "".join(f"{key}={value}\0" for key, value in self.fields.items()).encode()
 
 
 @pytest.fixture
@@ -235,11 +233,13 @@ class TestGameDirectory:
         first.commit()
         write(tmp_path / "game", {"local.toml": "own"})
 
-    def staged(self, files: dict[str, str], secret: str = "new") -> GameDirectory:
+    def staged(self, files: dict[str, str], secret: str = "new", **options) -> GameDirectory:
         self.uploads += 1
         present = read(self.home / "game")
         digests = {name: sha256(text.encode()).hexdigest() for name, text in files.items()}
-        manifest = msgspec.json.encode(Manifest(files=digests, secrets=["key"], allow_deletion=False))
+        manifest = msgspec.json.encode(
+            Manifest(files=digests, secrets=["key"], allow_deletion=False, **options)
+        )
         changed = {f"game/{name}": text for name, text in files.items() if present.get(name) != text}
         upload = {"manifest.json": manifest.decode(), "game/key": secret, **changed}
         game = GameDirectory(write(self.home / "uploads" / str(self.uploads), upload))
@@ -263,6 +263,31 @@ class TestGameDirectory:
         game.switch()
         assert read(game.path) == {"cluster.toml": "3", "key": "old", "local.toml": "own"}
 
+    def test_a_replaced_secret_keeps_its_mode_and_returns_with_the_previous_version(self):
+        key = self.home / "game/key"
+        key.chmod(0o640)
+        game = self.staged(self.NEW, replaced_secrets=("key",))
+        game.switch()
+        assert key.read_text() == "new"
+        assert key.stat().st_mode & 0o777 == 0o640
+        game.restore()
+        assert key.read_text() == "old"
+        game.switch()
+        game.commit()
+        self.staged(self.OLD, secret="other").switch()
+        assert key.read_text() == "new"
+
+    def test_a_deployment_since_the_plan_is_not_overwritten_unless_it_was_undone(self):
+        anns = Provenance(time="noon", checkout="ann@laptop:/vale")
+        game = self.staged(self.NEW, provenance=anns)
+        game.switch()
+        game.record_requirements({})
+        self.staged(self.OLD, follows=anns)
+        with pytest.raises(ClusterError, match="just deployed at noon from ann@laptop"):
+            self.staged(self.OLD)
+        game.restore()
+        self.staged(self.OLD)
+
     def test_a_file_that_changes_meanwhile_is_noticed(self):
         game = self.staged(self.NEW)
         (game.path / "web/same").write_text("edited")
@@ -285,6 +310,21 @@ def test_a_release_that_lacks_a_library_is_refused_with_the_reason(tmp_path, cap
     with pytest.raises(ClusterError):
         Commands(Path(sys.executable), tmp_path).run("check", "--production")
     assert "'nosuchlib'; list libraries in requirements.txt, and deploy again" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("machines", [1, 3])
+def test_a_deployment_to_three_machines_does_not_advise_three(tmp_path, monkeypatch, capsys, machines):
+    for name in (
+        *("with_cluster_nodes", "service_of", "remove_other_environments", "_complete_environment"),
+        *("_compile_plugins", "load_cluster", "deletions_at_start"),
+    ):
+        monkeypatch.setattr(preparation, name, Mock(return_value=None))
+    staged = write(tmp_path / "a/game", GAME)
+    advice = [each.message for each in setting_advice(load_for_other_host(staged / "cluster.toml"))]
+    monkeypatch.setattr(Commands, "_start", Mock(return_value=nullcontext(Mock(stdout=advice, returncode=0))))
+    manifest = Manifest(files={}, secrets=[], allow_deletion=False, machines=machines)
+    preparation.prepare(MagicMock(upload=staged.parent, staged=staged, manifest=manifest))
+    assert ("grow to three" in capsys.readouterr().out) == (machines == 1)
 
 
 def test_the_plan_announces_no_pause_for_three_machines(plan):

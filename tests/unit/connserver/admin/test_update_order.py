@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import product
+from itertools import permutations, product
+from types import SimpleNamespace
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from connserver.admin.deploy.layout import TAKEN_OVER, TakenOver
 from connserver.admin.deploy.order import Action, Facts, Step, decide, describe, needs_stop
-from connserver.admin.deploy.survey import script
-from connserver.admin.deploy.update import Observation, carry_out
+from connserver.admin.deploy.scripts import script
+from connserver.admin.deploy.ssh import ConnectionLost
+from connserver.admin.deploy.update import RESTARTS_ITSELF, Observation, carry_out, rescue
+from connserver.admin.deploy.upload import activate
 from connserver.admin.operations import ignore
 from connserver.errors import ClusterError
 
@@ -257,6 +261,81 @@ def test_a_version_serves_if_the_recovery_fails_too(cases):
             model = Model(case, {first: "midway", first + distance: fault})
             model.assert_is_true(model.deploy())
             assert model.is_serving, vars(model)
+
+
+class Link:
+    """A `Prepared` machine of the model, whose connection ends once the model has made `cut_at` steps."""
+
+    def __init__(self, model: Model, machine: int, cut_at: int, *, loses_answer: bool) -> None:
+        self.facts = model.facts()[machine]
+        self.server = SimpleNamespace(destination=model.names[machine])
+        self.progress = SimpleNamespace(say=ignore)
+        self.is_guarded = False
+        self._model = model
+        self._machine = machine
+        self._cut_at = cut_at
+        self._loses_answer = loses_answer
+
+    def _require_connection(self) -> None:
+        if self._model.count >= self._cut_at:
+            raise ConnectionLost("cut")
+
+    def guard(self) -> None:
+        self._require_connection()
+        self.is_guarded = True
+
+    def discard(self) -> None:
+        pass
+
+    def run(self, stage: str, *arguments: str, prefix: str) -> str:
+        self._require_connection()
+        if stage == "observe":
+            return msgspec.json.encode(self._model.observe(self._machine)).decode()
+        if stage == "step":
+            self._model.perform(msgspec.json.decode(arguments[0], type=Step))
+        if self._loses_answer:
+            self._require_connection()
+        return "true"
+
+
+def rescue_together(model: Model, machines: list[int]) -> None:
+    """While one machine waits for the game, the next ones notice the loss."""
+    if not machines:
+        return
+    machine = machines.pop(0)
+
+    def works() -> bool:
+        if machine not in model.running:
+            return False
+        rescue_together(model, machines)
+        return model.is_serving and model.stored_loads(model.environments[machine])
+
+    rescue(lambda step: model.perform(step._replace(machine=machine)), works, ignore)
+    rescue_together(model, machines)
+
+
+@pytest.mark.parametrize("migration", ["none", "irreversible"])
+@pytest.mark.parametrize("start_fails", [False, True])
+def test_a_connection_that_is_cut_at_any_step_never_leaves_the_game_stopped(migration, start_fails):
+    case = Case("upgraded", migration, 1, "new key", 1, 3)
+    actions = [step.action for step in decide(Model(case, {}).facts())]
+    first_start = actions.index(Action.START)
+    cuts = range(first_start + 2, first_start + 11) if start_fails else range(1, len(actions))
+    for cut_at, loses_answer, order in product(cuts, (False, True), permutations(range(3))):
+        model = Model(case, {first_start: "midway"} if start_fails else {})
+        links = [Link(model, machine, cut_at, loses_answer=loses_answer) for machine in range(3)]
+        said: list[str] = []
+        with pytest.raises(ClusterError, match=r"INCOMPLETE.*deploy again") as caught:
+            activate(links, SimpleNamespace(say=said.append))
+        assert ("Returning to the previous version" in said) == start_fails
+        assert len(model.running) == 3 or RESTARTS_ITSELF in str(caught.value)
+        serving = model.plugins[0]
+        rescue_together(model, [machine for machine in order if links[machine].is_guarded])
+        assert model.is_serving, vars(model)
+        assert len(model.running) == 3, vars(model)
+        assert {*model.environments, *model.plugins} == {serving}, vars(model)
+        assert model.deploy() == "", vars(model)
+        model.assert_runs(case.new)
 
 
 def test_plugins_that_need_a_new_feature_follow_the_end_of_the_upgrade():
