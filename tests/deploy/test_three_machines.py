@@ -15,7 +15,6 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import pytest
-from connserver.cluster.outage import find_outage
 
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.repository import open_repository
@@ -23,6 +22,7 @@ from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import survey
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.status import Status
+from connserver.cluster.outage import find_outage
 from connserver.config.load import load_for_other_host
 from tests.deploy.server import AS_SSHD, BOOT, PRIVATE, complete_environment, install, write_stand_ins
 from tests.support.certificates import issue

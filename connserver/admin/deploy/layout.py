@@ -59,7 +59,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     """The game that an upload asks for. Paths are relative to the game's directory.
 
     * `files`: the SHA-256 of every file, including those that the server already has.
-    * `secrets`: files that are created if they are missing, and never removed. Only `replaced_secrets` change.
+    * `secrets`: files that are created if missing, and never removed. Only `replaced_secrets` change.
     * `allow_deletion`: the new settings and plugins may delete game data.
     * `allow_harm`: the new plugins may harm it.
     * `is_joining`: the machine joins or rejoins its cluster, and needs only this upload's environment.

@@ -10,6 +10,7 @@ import pytest
 from connserver.admin.backup import remote_copy
 from connserver.admin.backup.catalog import Catalog
 from connserver.admin.backup.job import uploader_choice
+from connserver.admin.backup.job.rclone_server import RcloneServer
 from connserver.admin.backup.job.uploader_choice import COPY_WAIT_S, RESTART_WAIT_S, UploaderChoice
 from connserver.admin.backup.job.uploads import plan_uploads, wants_increments
 from connserver.admin.backup.remote_copy import RemoteCopy
@@ -27,6 +28,19 @@ def n2(tmp_path):
     nodes = tuple(NodeConfig(name=series.node) for series in (N1, N2, N3))
     local = LocalConfig(node="n2", state_dir=tmp_path)
     return UploaderChoice(ClusterConfig(nodes=nodes, backup=SETTINGS, local=local))
+
+
+def test_rclone_restarts_when_its_configuration_is_replaced(tmp_path):
+    file = tmp_path / "rclone.secret"
+    file.write_text("one")
+    server = RcloneServer(RemoteCopy(replace(SETTINGS, rclone_config_file=file), tmp_path))
+    server._call = Mock(return_value="")
+    server._start = Mock(side_effect=lambda: setattr(server, "_process", Mock(poll=lambda: None)))
+    for _ in range(2):
+        server.upload(file.name, tmp_path)
+    file.write_text("another")
+    server.upload(file.name, tmp_path)
+    assert server._start.call_count == 2
 
 
 @pytest.mark.parametrize("peer", [("n3", "alive", ""), ("n1", "dead", ""), ("n1", "alive", "not copied")])

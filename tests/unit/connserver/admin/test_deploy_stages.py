@@ -1,0 +1,70 @@
+"""What a server does after a change of its address, and after it has lost the developer's machine."""
+
+from __future__ import annotations
+
+import io
+from contextlib import nullcontext
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from connserver.admin.deploy.cluster_settings import with_hosts
+from connserver.admin.deploy.layout import AddressOrder
+from connserver.admin.deploy.server import addresses, steps
+from connserver.cluster.admin_api.status import Alert
+from connserver.cluster.states import PLUGINS_UNLOADABLE
+from connserver.config import ClusterConfig, Locations, NodeConfig, load_cluster
+from connserver.config.active_settings import InForce, NodeSettings, store_settings
+from connserver.config.shared import shared_text
+from connserver.supervisor.interface.settings import begin_with
+from tests.support.admin import VirtualClock
+from tests.support.status import cluster_status, group_status, process_status
+
+pytestmark = pytest.mark.linux("servers run Linux")
+
+
+def test_a_machine_restarts_with_the_new_addresses_of_all_nodes(tmp_path, monkeypatch):
+    monkeypatch.setenv("CS_STATE_DIR", str(tmp_path))
+    monkeypatch.setenv("CS_NODE", "n1")
+    file = tmp_path / "cluster.toml"
+    nodes = "".join(
+        f'[[nodes]]\nname = "n{n}"\nhost = "127.0.7.{n}"\ngateways = ["127.0.7.{n}:1"]\n' for n in "123"
+    )
+    file.write_text(
+        f'[cluster]\nname = "vale"\ninsecure_network = true\n[storage]\ndsn = "dbname=unused"\n{nodes}'
+    )
+    config = load_cluster(file)
+    active = InForce(4, shared_text(config))
+    store_settings(Locations(config).node_dir("n1"), NodeSettings(active, active.text))
+    order = AddressOrder(with_hosts(active, {"n1": "127.0.7.21", "n3": "127.0.7.23"}), has_moved=True)
+    monkeypatch.setattr("sys.stdin", Mock(buffer=io.BytesIO(msgspec.json.encode(order))))
+    monkeypatch.setattr(addresses, "stop_service", Mock())
+    monkeypatch.setattr(addresses, "await_start", Mock())
+    addresses.adopt_addresses(Mock(path=tmp_path))
+    written = addresses.await_start.call_args.args[0]
+    for each in (written, begin_with(written, Locations(written))):
+        assert [node.host for node in each.nodes] == ["127.0.7.21", "127.0.7.2", "127.0.7.23"]
+
+
+@pytest.mark.parametrize("code", ["", PLUGINS_UNLOADABLE])
+def test_a_rescue_restarts_a_machine_that_cannot_load_the_plugins_but_not_a_slow_one(monkeypatch, code):
+    status = cluster_status(
+        groups=[group_status(0)],
+        processes=[process_status("w-n1-0", state="starting", reason="loading", reason_code=code)],
+        alerts=[Alert("", "critical", "", "", "plugin-unloadable")],
+    )
+    admin = nullcontext(Mock(clock=VirtualClock()))
+    results = {
+        "is_service_running": True,
+        "is_served": True,
+        "try_status": status,
+        "Admin": admin,
+        "Locations": None,
+    }
+    for name, result in results.items():
+        monkeypatch.setattr(steps, name, Mock(return_value=result))
+    machine = Mock(_config=ClusterConfig(nodes=(NodeConfig(name="n1"),)))
+    machine._works = lambda: steps.ThisMachine._works(machine)
+    steps.ThisMachine.rescue(machine)
+    assert machine.perform.called == bool(code)
