@@ -30,7 +30,8 @@ from connserver.protocol.ids import object_id
 from connserver.protocol.model import Message
 from connserver.protocol.records import pack_record, replace
 from connserver.runtime.acme_challenge import challenge_answer
-from connserver.runtime.web_files import GATEWAYS
+from connserver.runtime.overlay_files import OverlayFiles
+from connserver.runtime.web_files import GATEWAYS, SCRIPT
 from connserver.runtime.web_files.mirror import FileMirror
 from connserver.runtime.web_files.problems import site_problem
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
@@ -40,6 +41,7 @@ from gateway.connection.connection_machine import LOGIN_RETRY_S
 from gateway.connection.exchange import Exchange
 from gateway.connection.http_client import HttpClient
 from gateway.file_threads import FileThreads, Responder
+from gateway.overlay.service import OVERLAY_PATHS, OVERLAY_SCRIPT, OverlayService
 from gateway.page_addresses import PageAddresses
 from gateway.routing import home_of_connection, home_of_user
 
@@ -84,6 +86,10 @@ class HttpService:
         self._gateway = gateway
         self._limits = config.limits
         self._site = Site(config.gateway.files, config) if config.gateway.files is not None else None
+        page_files = config.local.page_files
+        self._dev_site = Site(page_files, config, SCRIPT + OVERLAY_SCRIPT) if page_files else None
+        overlay_files = OverlayFiles(config.local.state_dir / config.cluster.name)
+        self._overlay = OverlayService(gateway.loop, overlay_files, config.cluster.name)
         self._settings, self._node = config.gateway, node
         self._mirror = self._first_mirror = FileMirror(config, node) if joined and self._site else None
         self._addresses = PageAddresses(config, node, joined=joined)
@@ -128,15 +134,18 @@ class HttpService:
             client.refuse(ClientError("bad_message", "a header of this request is invalid"))
             return
         ask_worker = partial(self._ask, client, exchange, is_foreign)
+        site = self._site_of(exchange)
         if exchange.method == "GET" and (proof := challenge_answer(exchange.target, self._certificate)):
             client.respond(HttpAnswer(HTTPStatus.OK, {"content-type": TEXT}, proof))
-        elif self._site is None or exchange.method not in ("GET", "HEAD"):
+        elif site is None or exchange.method not in ("GET", "HEAD"):
             ask_worker()
         elif path_of(exchange.target) == GATEWAYS:
             script = self._addresses.script(exchange.headers)
             client.respond(HttpAnswer(HTTPStatus.OK, {"content-type": "text/javascript"}, script))
+        elif exchange.pages.is_dev_page and path_of(exchange.target) in OVERLAY_PATHS:
+            self._overlay.answer(client, exchange)
         else:
-            self._send_file(client, exchange, self._site.answer, otherwise=ask_worker)
+            self._send_file(client, exchange, site.answer, otherwise=ask_worker)
 
     @staticmethod
     def _continue(client: HttpClient, step: Callable[..., None], *arguments: object) -> None:
@@ -147,6 +156,9 @@ class HttpService:
             client.connection.failed("an HTTP request")
 
     # --- static files ---
+
+    def _site_of(self, exchange: Exchange) -> Site | None:
+        return self._dev_site if exchange.pages.is_dev_page else self._site
 
     def _send_file(
         self, client: HttpClient, exchange: Exchange, responder: Responder, otherwise: Callable[[], None]
@@ -173,7 +185,8 @@ class HttpService:
 
     def _refuse_file(self, client: HttpClient, exchange: Exchange, answer: HttpAnswer) -> None:
         """Send an error with `file_headers`. Without CORS headers, a script could not read its status."""
-        configured = self._site.error_headers(exchange.target) if self._site is not None else {}
+        site = self._site_of(exchange)
+        configured = site.error_headers(exchange.target) if site is not None else {}
         headers = {**configured, **answer.headers}
         client.respond(HttpAnswer(answer.status, headers, answer.body))
 
@@ -306,16 +319,17 @@ class HttpService:
     def _respond_without_plugin(self, client: HttpClient, exchange: Exchange, answer: HttpAnswer) -> None:
         """Neither a file nor a plugin answers this path. It can be a deep link, and a browser that opens a
         gateway without files is told what the port is for."""
+        site = self._site_of(exchange)
         is_read = exchange.method in ("GET", "HEAD")
         if path_of(exchange.target) == http.HEALTH:
             allowed = {"content-type": TEXT, "allow": http.HEALTH_METHODS}
             client.respond(HttpAnswer(HTTPStatus.METHOD_NOT_ALLOWED, allowed, b""))
-        elif is_read and self._site is None:
+        elif is_read and site is None:
             headers = {"content-type": TEXT, "connection": "close, upgrade", "upgrade": "websocket"}
             client.respond(HttpAnswer(HTTPStatus.UPGRADE_REQUIRED, headers, http.CONNECT.encode()))
-        elif is_read and self._site is not None and self._site.fallback_page:
+        elif is_read and site is not None and site.fallback_page:
             refuse = partial(self._refuse_file, client, exchange, answer)
-            self._send_file(client, exchange, self._site.answer_deep_link, refuse)
+            self._send_file(client, exchange, site.answer_deep_link, refuse)
         elif is_read:
             self._refuse_file(client, exchange, answer)
         else:

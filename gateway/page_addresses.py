@@ -1,7 +1,8 @@
 """Tells a page that was served by a gateway which gateways it can connect to.
 
 The serving gateway comes first, under the name that the browser used. The others are listed only if the page
-was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway.
+was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway. The port of `dev`
+counts as their own, except under a host name, which may be a tunnel's or missing from `allowed_origins`.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ class PageAddresses:
         nodes = () if joined else config.nodes
         self._gateways = [(node.host, endpoint) for node in nodes for endpoint in node.gateways]
         self._own = config.node(node).host
+        page = config.local.page_listen
+        self._dev_port = Endpoint.parse(page).port if page else None
 
     def script(self, headers: Headers) -> bytes:
         """The script for a page whose browser has sent these headers."""
@@ -51,9 +54,10 @@ class PageAddresses:
         except ValueError:
             host, port = "", None
         ports = DEFAULT_PORTS if host and port is None else (port,)
-        is_direct = not forwarded.is_proxied(headers) and any(
-            endpoint.port in ports for _, endpoint in self._gateways
-        )
+        own_ports = {endpoint.port for _, endpoint in self._gateways}
+        if self._dev_port and (is_loopback(host) or packed_address(host)):
+            own_ports.add(self._dev_port)
+        is_direct = not forwarded.is_proxied(headers) and not own_ports.isdisjoint(ports)
         others = (
             [self._address(node, endpoint, host) for node, endpoint in self._gateways] if is_direct else []
         )

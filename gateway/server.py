@@ -119,7 +119,7 @@ class Gateway:
         )
         obtained = options.locations.certificate_file if config.obtains_certificate else None
         self._certificate = Certificate(config.gateway, obtained)
-        self.shared_port = SharedPort(config.https, config.gateway.keepalive_ms)
+        self.shared_port = SharedPort(config)
         limits = config.limits
         if self.context.authenticator.implicit:
             # without credentials a smaller limit before login protects nothing
@@ -319,6 +319,9 @@ class Gateway:
         self.on_status(self._service.reason or waiting)
 
     def _update_shared_port(self) -> None:
+        if self.context.is_dev:  # its page also reports why the workers do not start
+            self.shared_port.set_open(not self.refuses_clients)
+            return
         is_serving = self._service.state is ServiceState.SERVING
         self.shared_port.set_open(is_serving and self.tls_context is not None)
 
@@ -468,14 +471,19 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
     on_closed = partial(stop, "the terminal was closed") if options.joined else None
     hangup = Hangup(loop, gateway.reload_files, on_closed)
 
-    def accept() -> asyncio.Protocol:
+    def accept(*, needs_tls: bool = False, is_dev_page: bool = False) -> asyncio.Protocol:
+        client = ClientProtocol(gateway, needs_tls=needs_tls, is_dev_page=is_dev_page)
         if lag_ms := options.config.local.lag_ms:
-            return LaggedConnection(loop, ClientProtocol(gateway), lag_ms / 1000)
-        return ClientProtocol(gateway)
+            return LaggedConnection(loop, client, lag_ms / 1000)
+        return client
 
+    own = Endpoint.parse(options.listen)
+    page = options.config.local.page_listen
+    has_page_port = bool(page) and Endpoint.parse(page).port == own.port
+    accept_shared = partial(accept, is_dev_page=True) if page else partial(accept, needs_tls=True)
     try:
-        first = listen(Endpoint.parse(options.listen), gateway.context.keepalive_ms)
-        servers = await start_accepting(first, accept)
+        first = listen(own, gateway.context.keepalive_ms)
+        servers = await start_accepting(first, partial(accept, is_dev_page=has_page_port))
     except OSError as error:
         log.error("gateway.cannot_listen", endpoint=options.listen, reason=str(error))
         gateway.close()
@@ -497,7 +505,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
         gateway.on_outdated = lambda: stop("the cluster configuration has changed", RESTART_STATUS)
     gateway.links_changed()
     log.info("gateway.listening", endpoint=endpoint, tls=gateway.tls_context is not None)
-    sharing = loop.create_task(gateway.shared_port.serve(partial(ClientProtocol, gateway, needs_tls=True)))
+    sharing = loop.create_task(gateway.shared_port.serve(accept_shared))
     try:
         status = await stopped
         sharing.cancel()

@@ -29,12 +29,13 @@ DEBUG_SUSPICION_MS: Final = 3_000
 class Developer:
     """The options of `cs-cluster dev` that affect the configuration.
 
-    `host`: an additional listen address for the gateways, or "". `origins`: the origins of the page that
-    `dev` serves. `lag_ms`: the round-trip delay to simulate. `debug`: workers may stop in a debugger.
+    `host`: an additional listen address for the gateways, or "". `page`: where they serve the web client.
+    `origins`: its origins. `lag_ms`: the simulated round trip. `debug`: workers may stop in a debugger.
     `console`: a free address, which the console gets if `allowed_origins` must name its playground.
     """
 
     host: str = ""
+    page: Endpoint | None = None
     origins: tuple[str, ...] = ()
     lag_ms: int = 0
     debug: bool = False
@@ -43,6 +44,7 @@ class Developer:
 
 def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
     """The configuration with which `dev` runs the game."""
+    config = _with_page(config, developer.page)
     auth, gateway = config.auth, config.gateway
     is_public = auth.provider == "anonymous" and auth.allow_anonymous
     nodes = tuple(
@@ -68,6 +70,24 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
         alerts=AlertsConfig(),
         local=replace(config.local, open_login=True, lag_ms=developer.lag_ms, debug=developer.debug),
     )
+
+
+def _with_page(config: ClusterConfig, page: Endpoint | None) -> ClusterConfig:
+    """Have the gateways serve the web client at `page`, if the game has one."""
+    web = config.file.parent / "web"
+    folder = web if web.is_dir() else config.gateway.files
+    if page is None or folder is None:
+        return config
+    return replace(config, local=replace(config.local, page_listen=str(page), page_files=folder))
+
+
+def extra_page_endpoint(config: ClusterConfig) -> Endpoint | None:
+    """The page's address, if the gateways must listen on it in addition to their own."""
+    if not config.local.page_listen:
+        return None
+    page = Endpoint.parse(config.local.page_listen)
+    gateway_ports = {gateway.port for node in config.nodes for gateway in node.gateways}
+    return None if page.port in gateway_ports else page
 
 
 def _gateways(configured: Iterable[Endpoint], host: str, *, is_public: bool) -> tuple[Endpoint, ...]:

@@ -395,6 +395,9 @@ class LocalConfig:
     open_login: bool = stopped(False)
     lag_ms: int = stopped(0)
     debug: bool = stopped(False)
+    page_listen: str = stopped("")
+    """The address at which the gateways serve `page_files` and the game under `dev`, or ""."""
+    page_files: Path | None = stopped(None)
     secrets: SecretFiles = rolling(SecretFiles())
     replaced: tuple[tuple[str, str], ...] = rolling(())
     blocked_plugin: str | None = rolling(None)

@@ -7,12 +7,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import re
-import threading
 import tomllib
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass
 from heapq import merge
 from pathlib import Path
 from typing import Any, Final
@@ -224,43 +224,31 @@ class RepeatThrottle:
         self._notes.clear()
 
 
-@dataclass(slots=True)
 class PageNotes:
-    """The latest distinct notes and their counts, for the web page. Thread-safe."""
+    """The latest distinct notes and their counts, for the web page. `write` receives them as JSON."""
 
-    _notes: dict[Note, int] = field(default_factory=dict)
-    _changed: threading.Condition = field(default_factory=threading.Condition)
-    _version: int = 0
+    def __init__(self, write: Callable[[str], None]) -> None:
+        self._write = write
+        self._notes: dict[Note, int] = {}
+        self._is_published = False
 
     def add(self, note: Note) -> None:
         """Add a note, or increment its count."""
-        with self._changed:
-            self._notes[note] = self._notes.pop(note, 0) + 1
-            if len(self._notes) > MAX_PAGE_NOTES:
-                del self._notes[next(iter(self._notes))]
-            self._notify()
+        self._notes[note] = self._notes.pop(note, 0) + 1
+        if len(self._notes) > MAX_PAGE_NOTES:
+            del self._notes[next(iter(self._notes))]
+        self._is_published = False
 
     def clear(self) -> None:
         """Remove all notes, because the code was changed."""
-        with self._changed:
-            self._notes.clear()
-            self._notify()
+        self._notes.clear()
+        self._is_published = False
 
-    def wait(self, version: int, timeout_s: float) -> tuple[int, list[dict[str, Any]]]:
-        """Wait until the version differs from `version` or the timeout expires; return the version and
-        notes.
-        """
-        with self._changed:
-            self._changed.wait_for(lambda: self._version != version, timeout_s)
-            notes = [
-                {"level": note.level, "text": note.text, "where": note.where, "times": times}
-                for note, times in self._notes.items()
-            ]
-            return self._version, notes
-
-    def _notify(self) -> None:
-        self._version += 1
-        self._changed.notify_all()
+    def publish(self) -> None:
+        """Write the notes, if they have changed."""
+        if not self._is_published:
+            self._write(json.dumps([asdict(note) | {"times": times} for note, times in self._notes.items()]))
+            self._is_published = True
 
 
 class WorkerLogs:
@@ -305,6 +293,7 @@ class PluginOutput:
         """Follow the logs until cancelled."""
         from watchfiles import awatch
 
+        self._notes.publish()  # replaces those of the last run
         try:
             async for _ in awatch(
                 self._folder,
@@ -324,11 +313,13 @@ class PluginOutput:
         """Show in the pages why a change failed to load, and return the text for the terminal."""
         text = f"{self._sources.locate(problem)}; not reloaded, the previous version keeps running"
         self._notes.add(Note("error", text))
+        self._notes.publish()
         return text
 
     def invisible(self, text: str) -> None:
         """Show in the pages that stored data has become invisible."""
         self._notes.add(Note("warning", text))
+        self._notes.publish()
 
     def end_version(self) -> None:
         """Flush the previous version's output before a reload is reported, and defer the new version's."""
@@ -362,6 +353,7 @@ class PluginOutput:
                 self._notes.add(note)
                 if self._repeats.admit(note, now):
                     self._show(note, 1)
+        self._notes.publish()
         if self._timer is None:
             self._show_summaries()
 

@@ -138,26 +138,17 @@ class WebHandler(BaseHTTPRequestHandler):
         """
         return is_loopback(self.host) or packed_address(self.host) is not None
 
-    def begin_response(
-        self, status: HTTPStatus, kind: str, length: int | None, more: Mapping[str, str] | None = None
-    ) -> None:
-        """Send the status line and headers. Without `length`, the body ends when the connection closes."""
-        self.send_response(status)
-        self.send_header("Content-Type", kind)
-        if length is None:
-            self.close_connection = True
-        else:
-            self.send_header("Content-Length", str(length))
-        self.send_header("X-Content-Type-Options", "nosniff")
-        for name, value in (more or {}).items():
-            self.send_header(name, value)
-        self.end_headers()
-
     def respond(
         self, status: HTTPStatus, kind: str, content: bytes, more: Mapping[str, str] | None = None
     ) -> None:
         """Send a response. `kind`: its content type; `more`: further headers."""
-        self.begin_response(status, kind, len(content), more)
+        self.send_response(status)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(content)))
+        self.send_header("X-Content-Type-Options", "nosniff")
+        for name, value in (more or {}).items():
+            self.send_header(name, value)
+        self.end_headers()
         if self.command != "HEAD":
             self.wfile.write(content)
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from connserver.system.platform import LINUX, WINDOWS
 
 __all__ = [
+    "CAN_SHARE_PORTS",
     "HAS_RECEIVE_LOW_WATER",
     "HAS_UNIX_SOCKETS",
     "HAS_USER_TIMEOUT",
@@ -28,6 +29,9 @@ __all__ = [
     "unix_socket",
     "wildcard_addresses",
 ]
+
+CAN_SHARE_PORTS: Final = LINUX
+"""Whether `share_port` works."""
 
 HAS_UNIX_SOCKETS: Final = not WINDOWS
 """Windows has them too, but Python and ZeroMQ cannot use them there."""

@@ -91,6 +91,7 @@ class ClientProtocol(asyncio.Protocol):
         "_eof_received",
         "_framer",
         "_gateway",
+        "_is_dev_page",
         "_needs_tls",
         "_next_check",
         "_reader",
@@ -106,9 +107,10 @@ class ClientProtocol(asyncio.Protocol):
         "writer",
     )
 
-    def __init__(self, gateway: Gateway, *, needs_tls: bool = False) -> None:
+    def __init__(self, gateway: Gateway, *, needs_tls: bool = False, is_dev_page: bool = False) -> None:
         self._gateway = gateway
         self._needs_tls = needs_tls
+        self._is_dev_page = is_dev_page
         self.number = 0
         self.binding: Binding | None = None
         self.http: HttpClient | None = None
@@ -133,17 +135,18 @@ class ClientProtocol(asyncio.Protocol):
         self.number = gateway.next_number()
         peer = transport.get_extra_info("peername")
         address = peer[0] if peer else "gone"
+        settings = gateway.settings.for_dev_page() if self._is_dev_page else gateway.settings
         counted = CountedClient(
             gateway.connection_counts,
-            gateway.settings.trusted_proxies,
+            settings.trusted_proxies,
             address,
             self.number,
-            proxy_protocol=gateway.settings.proxy_protocol,
+            proxy_protocol=settings.proxy_protocol,
         )
         now = gateway.loop.time()
         local_address = transport.get_extra_info("sockname")
         framer = self._framer = Framer(
-            gateway.settings,
+            settings,
             client="" if counted.has_header else address,
             local=bool(local_address) and is_loopback(local_address[0]),
             problem=gateway.problem,

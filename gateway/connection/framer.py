@@ -12,7 +12,7 @@ from enum import Enum
 from http import HTTPStatus
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from connserver.limits import Limits
 from connserver.protocol.close_codes import CloseCode
@@ -43,7 +43,7 @@ from gateway.connection.undetected import farewell, why_refused
 class ListenerSettings(Struct, frozen=True, kw_only=True):
     """Settings that all connections of a listener share. `port` is the one that clients connect to.
 
-    `gateways`: see `origins.Pages`.
+    `gateways`, `is_dev_page`: see `origins.Pages`.
     """
 
     limits: Limits
@@ -54,6 +54,11 @@ class ListenerSettings(Struct, frozen=True, kw_only=True):
     allowed_origins: tuple[str, ...] = ()
     trusted_proxies: TrustedProxies = field(default_factory=lambda: TrustedProxies(()))
     gateways: frozenset[str] = frozenset()
+    is_dev_page: bool = False
+
+    def for_dev_page(self) -> ListenerSettings:
+        """The settings for the address of `cs-cluster dev`, which browsers open without a load balancer."""
+        return structs.replace(self, is_dev_page=True, proxy_protocol=False)
 
 
 NO_HEADER: Final = (
@@ -367,7 +372,7 @@ class Framer:
         head, rest = http.in_origin_form(bytes(self._head[:end])), bytes(self._head[end:])
         self._head = bytearray()
         settings, handshake = self._settings, None
-        pages = Pages(settings.allowed_origins, self._is_local, settings.gateways)
+        pages = Pages(settings.allowed_origins, self._is_local, settings.gateways, settings.is_dev_page)
         if head.startswith(http.WITH_HEAD_ONLY):
             handshake = websocket.handshake(head, self._stream.limit, pages, self.problem)
         socket, answer = handshake or (None, [])

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from msgspec import Struct
 
@@ -32,11 +32,13 @@ class Pages(Struct, frozen=True):
 
     `allowed`: the setting `allowed_origins`. `is_local`: the gateway was reached at a loopback address,
     without TLS. `gateways`: host and port of each gateway, if they serve pages, which may always connect.
+    `is_dev_page`: the gateway was reached at the address of `cs-cluster dev`, which serves a page too.
     """
 
     allowed: Sequence[str] = ()
     is_local: bool = False
     gateways: frozenset[str] = frozenset()
+    is_dev_page: bool = False
 
     def include(self, origin: str, hosts: Iterable[str], *, is_proxied: bool = False) -> bool:
         """Whether a browser may connect from a page of this origin. ValueError if it is invalid.
@@ -46,12 +48,27 @@ class Pages(Struct, frozen=True):
         """
         parts = urlsplit(origin)
         page, hosts = _host(parts.hostname), [*hosts]
-        is_own = bool(self.gateways) and (parts.netloc in self.gateways or parts.netloc in hosts)
-        if self.allowed and not is_own:
-            return "*" in self.allowed or _normal(origin) in map(_normal, self.allowed)
-        if not page or (self.is_local and not is_proxied and page != _LOCAL):
+        if "*" in self.allowed or (self.allowed and _normal(origin) in map(_normal, self.allowed)):
+            return True
+        serves_pages = self.is_dev_page or bool(self.gateways)
+        is_own = serves_pages and (parts.netloc in self.gateways or parts.netloc in hosts)
+        if not page or (self.allowed and not is_own):
+            return False
+        if self.is_local and not is_proxied and self._may_be_rebound(parts):
             return False
         return is_own or any(page == _host(urlsplit(f"//{host}").hostname) for host in hosts)
+
+    def _may_be_rebound(self, origin: SplitResult) -> bool:
+        """Whether DNS rebinding can explain that a page of this origin has reached a loopback address."""
+        if _host(origin.hostname) == _LOCAL:
+            return False
+        if not self.is_dev_page:
+            return True
+        # An HTTPS page cannot open a plain connection, so a tunnel has decrypted this one.
+        if origin.scheme == "https":
+            return False
+        # No site on the internet can own a name of multicast DNS.
+        return not (origin.hostname or "").removesuffix(".").endswith(".local")
 
 
 def advice(origin: str) -> str:

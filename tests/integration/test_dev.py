@@ -172,7 +172,7 @@ def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> Non
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"
     assert "[9123, 9124, 9125]" in page.read().decode()
     gateways = urllib.request.urlopen(dev.urls["page"] + ".connserver/gateways.js", timeout=15).read()
-    assert f'"127.0.0.1:{gateway_port + 2}"' in gateways.decode()
+    assert f'["", {gateway_port + 2}]' in gateways.decode()
     library = urllib.request.urlopen(dev.urls["page"] + "connserver.min.js", timeout=15)
     assert library.headers["Content-Type"] == "text/javascript; charset=utf-8"
 
@@ -184,9 +184,6 @@ def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> Non
 
     for target in ("../cluster.toml", "%2e%2e/cluster.toml", "..%2fcluster.toml", "plugin/main.py"):
         assert wait_for("an answer of the game", functools.partial(status, target), 20) == 404
-    foreign = urllib.request.Request(dev.urls["page"], headers={"Host": "evil.example"})
-    with pytest.raises(urllib.error.HTTPError, match="421"):
-        urllib.request.urlopen(foreign, timeout=15)
 
 
 @pytest.mark.browser

@@ -34,6 +34,7 @@ class Server:
         gateway.settings = ListenerSettings(
             limits=config.limits,
             allowed_origins=config.gateway.allowed_origins,
+            proxy_protocol=config.gateway.proxy_protocol,
             gateways=page_hosts(config),
         )
         gateway.connection_problems = ConnectionProblems()
@@ -43,7 +44,7 @@ class Server:
         gateway.http = HttpService(gateway, config, "n1")
         gateway.http.level = level
         self.wire = Wire()
-        self.client = ClientProtocol(gateway)
+        self.client = ClientProtocol(gateway, is_dev_page=bool(config.local.page_listen))
         self.client.connection_made(self.wire)
         self.reader = h11.Connection(h11.CLIENT)
 
@@ -57,7 +58,7 @@ class Server:
 
     def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> None:
         fields = [
-            ("Host", "game.example:9000"),
+            ("Host", headers.pop("Host", "game.example:9000")),
             *((name.replace("_", "-"), value) for name, value in headers.items()),
         ]
         if body:

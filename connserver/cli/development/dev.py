@@ -32,10 +32,10 @@ from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sou
 from connserver.devtools.reloader import ROLLBACK_WORD, TASK_MODULES, Reloader
 from connserver.errors import ClusterError
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.runtime.overlay_files import UNLOCK_PATH, OverlayFiles
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
-    from connserver.devtools.pages import PageServer
     from connserver.supervisor.interface.process import Supervisor
 
 STABLE_S: Final = 2.0
@@ -69,7 +69,7 @@ def _validate_address(context: click.Context, parameter: click.Parameter, value:
     type=click.IntRange(0, 65_535),
     default=8080,
     show_default=True,
-    help="Port of the web client; 0 picks a free one.",
+    help="Port that serves the web client and the game; 0 picks a free one.",
 )
 @click.option(
     "--lag",
@@ -104,9 +104,10 @@ def dev_command(
 ) -> int:
     """Run the game in this directory, and hot-reload its plugins when you save a file.
 
-    Serves the `web` directory next to cluster.toml to browsers on this machine. Clients stay connected
-    during a reload. If a plugin fails to load, the error is shown and the previous version keeps running.
-    Plugin output and handler errors appear here and in a corner of the web client.
+    One address serves the game and the `web` directory next to cluster.toml, also through a tunnel. Clients
+    stay connected during a reload. If a plugin fails to load, the error is shown and the previous version
+    keeps running. Plugin output and handler errors appear here, and in a corner of the web client once you
+    have opened the printed `output` address.
 
     Regardless of [auth], clients can also log in under any name without a token or password.
 
@@ -119,15 +120,17 @@ def dev_command(
     """
     from connserver.config import Locations, is_one_machine
     from connserver.config.developer import Developer
-    from connserver.devtools.pages import PageServer, page_urls
+    from connserver.devtools.page_address import page_endpoint, page_origins
     from connserver.util.addresses import is_loopback
 
-    origins = [url.rstrip("/") for url in (*page_urls(host, port), f"http://localhost:{port}/")]
+    page = page_endpoint(host, port)
+    origins = page_origins(page)
     public_host = "" if is_loopback(host) else host
     debug = debug or debug_port is not None
     developer = Developer(
         host=public_host,
-        origins=tuple(origins) if port else (),
+        page=page,
+        origins=(*origins, f"http://localhost:{page.port}"),
         lag_ms=lag,
         debug=debug,
         console=free_address(),
@@ -140,59 +143,55 @@ def dev_command(
         )
     if notice := other_game(config):
         echo(notice, err=True)
-    if is_running(config):  # before the page's port is found to be taken
+    if is_running(config):
         raise ClusterError(f"{config.cluster.name} is already running; stop it with `cs-cluster down`")
     confirm_start(config, yes=yes)
     if not config.plugins:
         echo(f"{config.file} has no [[plugins]], so only the built-in methods will work", err=True)
-    folder = config.file.parent / "web"
-    notes = PageNotes()
     gateways = [endpoint for node in config.nodes for endpoint in node.gateways]
     debug_port = debug_port or DEBUG_PORT
     if debug and any(gateway.port - debug_port in config.groups for gateway in gateways):
         raise ClusterError(f"the debugger's ports from {debug_port} include a gateway's; change --debug-port")
-    tls = config.gateway.tls_certificate_file is not None
-    pages = (
-        PageServer(folder, host, port, notes, gateways, tls=tls, config=config) if folder.is_dir() else None
-    )
-    try:
-        reporter = DevReporter(config, pages, is_public=bool(public_host), as_json=as_json)
-        sources = Sources([plugin.path for plugin in config.plugins], config.file.parent)
-        output = PluginOutput(Locations(config).log_dir, sources, reporter.plugin_note, notes)
-        if debug:
-            has_terminal = can_answer if can_answer() else lambda: False  # as in `typed_lines`
-            reporter.debugger = Debugger(debug_port, reporter, has_terminal, output.flush)
-        reloader = Reloader(config, reporter, output, reporter.debugger)
+    has_page = bool(config.local.page_listen and gateways)
+    reporter = DevReporter(config, origins if has_page else (), is_public=bool(public_host), as_json=as_json)
+    locations = Locations(config)
+    overlay = OverlayFiles(locations.cluster_dir)
+    sources = Sources([plugin.path for plugin in config.plugins], config.file.parent)
+    output = PluginOutput(locations.log_dir, sources, reporter.plugin_note, PageNotes(overlay.write_notes))
+    if debug:
+        has_terminal = can_answer if can_answer() else lambda: False  # as in `typed_lines`
+        reporter.debugger = Debugger(debug_port, reporter, has_terminal, output.flush)
+    reloader = Reloader(config, reporter, output, reporter.debugger)
 
-        async def companion(supervisor: Supervisor) -> None:
-            if reporter.debugger is not None:
-                await reporter.debugger.start(Locations(config).debug_socket())
-            with typed_lines(reloader.on_line) if config.plugins else contextlib.nullcontext():
-                await asyncio.gather(output.run(), reloader.run(supervisor))
+    async def companion(supervisor: Supervisor) -> None:
+        if has_page:
+            reporter.overlay_key = overlay.ensure_key()
+        if reporter.debugger is not None:
+            await reporter.debugger.start(locations.debug_socket())
+        with typed_lines(reloader.on_line) if config.plugins else contextlib.nullcontext():
+            await asyncio.gather(output.run(), reloader.run(supervisor))
 
-        return run_supervisor(config, reporter, companion, TASK_MODULES)
-    finally:
-        if pages is not None:
-            pages.close()
+    return run_supervisor(config, reporter, companion, TASK_MODULES)
 
 
 class DevReporter(TerminalReporter):
     """Prints the addresses of the page and the gateways instead of a table of processes.
 
-    `is_public` means that other machines can connect. The start is complete only once the reloader has set
-    `is_synced`.
+    `origins` are those of the page, if there is one. `is_public` means that other machines can connect. The
+    start is complete only once the reloader has set `is_synced`.
     """
 
     def __init__(
         self,
         config: ClusterConfig,
-        pages: PageServer | None,
+        origins: Sequence[str],
         *,
         is_public: bool = False,
         as_json: bool,
     ) -> None:
         super().__init__(config, as_json=as_json)
-        self._pages = pages
+        self._origins = origins
+        self.overlay_key = ""
         self._lag_ms = config.local.lag_ms
         self._is_public = is_public
         self.is_synced = False
@@ -223,20 +222,27 @@ class DevReporter(TerminalReporter):
         self._is_up = True
         gateways = [record.endpoint for record in records if record.role == "gateway"]
         failed = [record for record in records if record.state == "failed"]
-        urls = self._pages.urls if self._pages else []
+        urls = [f"{origin}/" for origin in self._origins]
+        output = f"{self._origins[0]}{UNLOCK_PATH}#{self.overlay_key}" if self.overlay_key else ""
         for record in failed:
             echo(f"{record.name}: {record.reason}", err=self._as_json)
         if self._as_json:
             page = urls[0] if urls else ""
-            print_json({"page": page, "gateways": gateways, "lag_ms": self._lag_ms}, pretty=False)
+            addresses = {"page": page, "output": output, "gateways": gateways, "lag_ms": self._lag_ms}
+            print_json(addresses, pretty=False)
         else:
             echo(f"page      {' '.join(urls) or 'none (there is no folder `web`)'}")
+            if output:
+                echo(f"output    {output}")
+                echo("          open it once to see plugin output in the page, and do not share it")
             echo(f"gateway   {' '.join(gateways)}")
             echo(as_typed("console   `cs-cluster console` has a playground for calling methods"))
             if self._lag_ms:
                 echo(f"lag       {self._lag_ms} ms per round trip, with jitter, for all clients")
             if self._is_public:
                 self._print_network_access(urls)
+            elif urls:
+                echo("A tunnel to the page's address lets friends play, and log in under any name.")
             echo("Plugins are reloaded when you save a file. ^C stops the game.")
         for show in self._deferred_output:
             show()

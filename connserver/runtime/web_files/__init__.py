@@ -1,4 +1,4 @@
-"""Static files of a web client, as gateways and `cs-cluster dev` serve them (docs/web-files.md).
+"""Static files of a web client, as gateways serve them (docs/web-files.md).
 
 Start at `site.py`, which turns a request into a response without touching a socket. `lookup.py` maps URLs to
 files, `private.py` says which files are never served, `negotiation.py` reads the request's headers,

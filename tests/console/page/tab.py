@@ -40,8 +40,8 @@ class PageError(AssertionError):
 class Tab:
     """One page. `problems`: errors that the browser has reported, such as refused styles."""
 
-    def __init__(self, profile: Path) -> None:
-        self._browser = Browser(profile, "about:blank", "--remote-debugging-port=0")
+    def __init__(self, profile: Path, *flags: str) -> None:
+        self._browser = Browser(profile, "about:blank", "--remote-debugging-port=0", *flags)
         self._numbers = itertools.count(1)
         self.problems: list[str] = []
         self.requests: list[str] = []

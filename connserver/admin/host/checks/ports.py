@@ -24,6 +24,7 @@ REMEDIES: Final = {
     EADDRNOTAVAIL: "give this machine that address",
 }
 HTTPS_PORT: Final = "[https] port"
+PAGE_PORT: Final = "--port"
 
 
 class _Listener(NamedTuple):
@@ -62,8 +63,8 @@ def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfi
         remedies.append(
             f"stop it with {other.down_command}" if other else REMEDIES.get(error.errno or 0, STOP_IT)
         )
-    settings = dict.fromkeys(f"`{listener.setting}`" for listener, _ in blocked)
-    advice = f"{', '.join(dict.fromkeys(remedies))}, or change {' and '.join(settings)} in {config.file}"
+    settings = _describe_settings([listener for listener, _ in blocked], config.file)
+    advice = f"{', '.join(dict.fromkeys(remedies))}, or change {settings}"
     if any(listener.setting == HTTPS_PORT for listener, _ in blocked):
         advice += '. To run the game here without its domain, write domain = "" into local.toml'
     raise ClusterError("\n".join([*faults, advice]))
@@ -84,6 +85,16 @@ def lost_address(config: ClusterConfig) -> str:
                 "correct `host` in every cluster.toml, and run `cs-cluster apply` on a machine that runs"
             )
     return ""
+
+
+def _describe_settings(listeners: Iterable[_Listener], file: Path) -> str:
+    """Name the settings and the flag that determine these addresses."""
+    settings = dict.fromkeys(listener.setting for listener in listeners)
+    in_file = [f"`{setting}`" for setting in settings if setting != PAGE_PORT]
+    places = [PAGE_PORT] if PAGE_PORT in settings else []
+    if in_file:
+        places.append(f"{' and '.join(in_file)} in {file}")
+    return ", and ".join(places)
 
 
 def listening_ports(config: ClusterConfig) -> set[int]:
@@ -121,6 +132,7 @@ def _bind_error(endpoint: Endpoint) -> OSError | None:
 
 def _listeners(config: ClusterConfig) -> list[_Listener]:
     from connserver.config import Endpoint, is_one_machine, node_ports
+    from connserver.config.developer import extra_page_endpoint
     from connserver.config.groups import current_group_count
 
     listeners: list[_Listener] = []
@@ -133,6 +145,8 @@ def _listeners(config: ClusterConfig) -> list[_Listener]:
     if config.https.domain:
         # Not `http_port`: a game whose certificate is still valid must start without it.
         listeners.append(_Listener("the gateways", Endpoint("0.0.0.0", config.https.port), HTTPS_PORT))
+    if page := extra_page_endpoint(config):
+        listeners.append(_Listener("the page", page, PAGE_PORT))
     if config.metrics.listen:
         endpoint = Endpoint.parse(config.metrics.listen)
         listeners.append(_Listener("the metrics exporter", endpoint, "[metrics] listen"))

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import urllib.error
-import urllib.request
+import socket
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from connserver.admin.host.checks.ports import refuse_taken_endpoints
 from connserver.config import ClusterConfig, Endpoint, Overrides, load_cluster
-from connserver.config.developer import Developer
-from connserver.devtools.pages import PageServer, page_urls
-from connserver.devtools.plugin_output import PageNotes
+from connserver.config.developer import Developer, extra_page_endpoint
+from connserver.devtools.page_address import page_endpoint, page_origins
+from connserver.errors import ClusterError
 from gateway.connection.origins import Pages
 
 TOML = """
@@ -73,27 +74,31 @@ def test_gateways_accept_the_page_for_phones_and_no_other(tmp_path: Path) -> Non
     assert Pages().include("http://10.1.2.3:8080", ["10.1.2.3:9000"]), "without allowed_origins, too"
 
 
-def test_a_page_gets_only_gateways_that_its_browser_can_reach(tmp_path: Path) -> None:
-    endpoints = [Endpoint.parse(text) for text in ("127.0.0.1:9000", "10.1.2.3:9000", "0.0.0.0:9001")]
-    pages = PageServer(tmp_path, "0.0.0.0", 0, PageNotes(), endpoints)
-    try:
-        assert pages.gateways_for("10.1.2.3") == ["10.1.2.3:9000", "10.1.2.3:9001"]
-        assert pages.gateways_for("localhost") == ["127.0.0.1:9000", "10.1.2.3:9000", "localhost:9001"]
-        script = f"{pages.urls[0]}.connserver/gateways.js"
-        for host, is_served in (
-            ("10.1.2.3:8080", True),
-            ("localhost", True),
-            ("evil.example", False),
-            ("[", False),
+def test_the_page_needs_a_port_only_if_it_exists_and_no_gateway_has_that_port(tmp_path: Path) -> None:
+    def extra_endpoint(port: int) -> Endpoint | None:
+        return extra_page_endpoint(loaded(tmp_path, HMAC, Developer(page=Endpoint("127.0.0.1", port))))
+
+    assert extra_endpoint(8080) is None
+    (tmp_path / "web").mkdir()
+    assert extra_endpoint(8080) == Endpoint("127.0.0.1", 8080)
+    assert extra_endpoint(9001) is None
+
+
+def test_one_error_lists_the_taken_ports_of_the_page_and_the_gateways(tmp_path: Path) -> None:
+    (tmp_path / "web").mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as page, socket.create_server(("127.0.0.1", 0)) as gateway:
+        config = loaded(tmp_path, HMAC, Developer(page=Endpoint(*page.getsockname())))
+        node = replace(config.nodes[0], gateways=(Endpoint(*gateway.getsockname()),))
+        with pytest.raises(
+            ClusterError, match=r"(?s)a gateway .*the page .*change --port, and `gateways` in"
         ):
-            request = urllib.request.Request(script, headers={"Host": host})
-            try:
-                assert b"GATEWAYS" in urllib.request.urlopen(request, timeout=15).read() and is_served
-            except urllib.error.HTTPError as error:
-                assert error.code == 421 and not is_served
-    finally:
-        pages.close()
+            refuse_taken_endpoints(replace(config, nodes=(node,)))
+
+
+def test_port_0_is_replaced_before_the_gateways_start() -> None:
+    assert page_endpoint("127.0.0.1", 0).port > 0
+    assert page_endpoint("127.0.0.1", 8080).port == 8080
 
 
 def test_an_ipv6_address_is_shown_as_browsers_need_it() -> None:
-    assert page_urls("::1", 8080) == ["http://[::1]:8080/"]
+    assert page_origins(Endpoint("::1", 8080)) == ["http://[::1]:8080"]

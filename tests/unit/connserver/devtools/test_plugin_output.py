@@ -4,15 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-import urllib.request
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
-from threading import Thread
 
 import pytest
 
-from connserver.config import Endpoint
-from connserver.devtools.pages import GATEWAYS, NOTES_PATH, OVERLAY_PATH, PageServer
 from connserver.devtools.plugin_output import (
     MAX_IMMEDIATE_REPEATS,
     MAX_PAGE_NOTES,
@@ -79,11 +74,12 @@ def test_a_failure_names_the_lines_of_the_plugin(plugin: Path) -> None:
     ],
 )
 def test_a_refused_change_begins_with_file_and_line(plugin: Path, problem: str, shown: str) -> None:
-    notes = PageNotes()
+    published: list[str] = []
+    notes = PageNotes(published.append)
     output = PluginOutput(plugin.parent, sources(plugin), lambda note, times: None, notes)
     text = output.not_reloaded(problem.format(plugin))
     assert text == f"{shown}; not reloaded, the previous version keeps running"
-    assert [note["text"] for note in notes.wait(-1, 0)[1]] == [text]
+    assert [note["text"] for note in json.loads(published[-1])] == [text]
 
 
 def test_a_call_that_reaches_nothing_is_an_error(plugin: Path) -> None:
@@ -123,7 +119,8 @@ def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> 
     log = plugin.parent / "w-n1-0.log"
     log.write_text(written("process.prints", form, plugin="game", text="before the start"))
     shown: list[str] = []
-    notes = PageNotes()
+    published: list[str] = []
+    notes = PageNotes(published.append)
 
     async def read() -> None:
         output = PluginOutput(
@@ -136,7 +133,7 @@ def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> 
             file.write(written("process.prints", form, plugin="game", text='a "text"'))
             file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
         output.flush()
-        assert [note["text"] for note in notes.wait(-1, 0)[1]] == ['a "text"', "a pawn name=ann"]
+        assert [note["text"] for note in json.loads(published[-1])] == ['a "text"', "a pawn name=ann"]
         with log.open("a") as file:
             file.write(written("plugins.switched", form, revision=2))
             file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
@@ -144,7 +141,7 @@ def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> 
 
     asyncio.run(read())
     assert shown == ['a "text"', "a pawn name=ann", "a pawn name=ann"]
-    assert [note["text"] for note in notes.wait(-1, 0)[1]] == ["a pawn name=ann"]
+    assert [note["text"] for note in json.loads(published[-1])] == ["a pawn name=ann"]
 
 
 def test_errors_of_the_previous_version_are_shown_before_the_reload(plugin: Path) -> None:
@@ -156,7 +153,7 @@ def test_errors_of_the_previous_version_are_shown_before_the_reload(plugin: Path
         def show(note: Note, times: int) -> None:
             shown.append((note.text, times))
 
-        output = PluginOutput(plugin.parent, sources(plugin), show, PageNotes())
+        output = PluginOutput(plugin.parent, sources(plugin), show, PageNotes([].append))
         with log.open("a") as file:
             file.writelines(3 * [written("plugin.incident", what="old")])
             file.write(written("plugins.switched", revision=2))
@@ -170,68 +167,19 @@ def test_errors_of_the_previous_version_are_shown_before_the_reload(plugin: Path
 
 
 def test_pages_keep_the_last_notes() -> None:
-    notes = PageNotes()
+    published: list[str] = []
+    notes = PageNotes(published.append)
     for number in range(MAX_PAGE_NOTES + 5):
         notes.add(Note("info", str(number)))
-    assert [note["text"] for note in notes.wait(-1, 0)[1]][:1] == ["5"]
-
-
-def test_a_served_page_includes_the_overlay_and_receives_the_notes(tmp_path: Path) -> None:
-    (tmp_path / "index.html").write_text("<p>a game")
-    (tmp_path / "game.js").write_text("1")
-    notes = PageNotes()
-    server = PageServer(tmp_path, "127.0.0.1", 0, notes, [Endpoint("127.0.0.1", 9003)])
-    (url,) = server.urls
-    try:
-        page = urllib.request.urlopen(url, timeout=15).read().decode()
-        assert page.startswith("<p>a game\n<script") and OVERLAY_PATH in page
-        # A module would run after those of the page, which need the gateways.
-        assert f'<script src="{GATEWAYS}"></script>' in page
-        script = urllib.request.urlopen(url + GATEWAYS[1:], timeout=15).read()
-        assert script == b'window.GATEWAYS = ["127.0.0.1:9003"];\n'
-        assert urllib.request.urlopen(url + "game.js", timeout=15).read() == b"1"
-        assert b"EventSource" in urllib.request.urlopen(url + OVERLAY_PATH[1:], timeout=15).read()
-        with urllib.request.urlopen(url + NOTES_PATH[1:], timeout=15) as events:
-            assert events.readline() == b"data: []\n"
-            notes.add(Note("error", "<b>\n\ndata: []"))
-            assert events.readline() == b"\n"
-            (note,) = json.loads(events.readline().removeprefix(b"data: "))
-            assert (note["text"], note["times"]) == ("<b>\n\ndata: []", 1)
-    finally:
-        server.close()
-
-
-def test_pages_reach_the_plugins_at_their_own_address(tmp_path: Path) -> None:
-    asked = []
-
-    class Gateway(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            body = self.rfile.read(int(self.headers["Content-Length"]))
-            asked.append((self.path, body, self.headers["Host"], self.headers["X-Forwarded-For"]))
-            self.send_response(201)
-            self.send_header("Content-Length", "2")
-            self.end_headers()
-            self.wfile.write(b"ok")
-
-        def log_message(self, format: str, *arguments: object) -> None:
-            pass
-
-    gateway = HTTPServer(("127.0.0.1", 0), Gateway)
-    Thread(target=gateway.serve_forever, args=(0.01,), daemon=True).start()
-    pages = PageServer(tmp_path, "127.0.0.1", 0, PageNotes(), [Endpoint("0.0.0.0", gateway.server_port)])
-    try:
-        with urllib.request.urlopen(f"{pages.urls[0]}pay?n=1", data=b"x", timeout=60) as answer:
-            assert (answer.status, answer.read()) == (201, b"ok")
-        assert asked == [("/pay?n=1", b"x", f"127.0.0.1:{pages.server_port}", "127.0.0.1")]
-    finally:
-        pages.close()
-        gateway.shutdown()
-        gateway.server_close()
+    notes.publish()
+    assert [note["text"] for note in json.loads(published[-1])][:1] == ["5"]
 
 
 def test_a_slow_handler_is_shown_again_only_when_it_is_much_slower_or_reloaded(plugin: Path) -> None:
     shown: list[Note] = []
-    output = PluginOutput(plugin.parent, sources(plugin), lambda note, times: shown.append(note), PageNotes())
+    output = PluginOutput(
+        plugin.parent, sources(plugin), lambda note, times: shown.append(note), PageNotes([].append)
+    )
     lines = [
         written(
             "method.slow", method="a.b", plugin="game", milliseconds=ms, field="Hero.bag" if ms > 60 else None

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import gzip
-import http.client
 import json
 import os
 import random
 import re
-from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,8 +19,6 @@ from connserver import system
 from connserver.admin.host.checks.check import examine
 from connserver.config import ClusterConfig, GatewayConfig, load_cluster
 from connserver.config.shared import shared_text, with_shared
-from connserver.devtools.pages import PageServer
-from connserver.devtools.plugin_output import PageNotes
 from connserver.errors import ConfigError
 from connserver.runtime.web_files import SCRIPT, content, variants
 from connserver.runtime.web_files.content import CHUNK_BYTES, SMALL_BYTES
@@ -421,20 +417,3 @@ def test_the_documented_settings_are_shared_but_do_not_outdate_joined_gateways(t
         config = configure(tmp_path, block)
         assert with_shared(plain, shared_text(config)).gateway == config.gateway
         assert config.section_digests == plain.section_digests
-
-
-def test_the_development_server_serves_engine_builds(tmp_path: Path) -> None:
-    stored = gzip.compress(CODE)
-    write(tmp_path, {"index.html": b"app", "game.wasm.gz": stored})
-    config = ClusterConfig(gateway=GatewayConfig(file_headers=(ISOLATION,), fallback_page="index.html"))
-    with (
-        closing(PageServer(tmp_path, "127.0.0.1", 0, PageNotes(), config=config)) as server,
-        closing(http.client.HTTPConnection("127.0.0.1", server.server_port, timeout=60)) as connection,
-    ):
-        connection.request("GET", "/game.wasm.gz", headers={"Accept-Encoding": BROWSER})
-        response = connection.getresponse()
-        assert (response.headers["Content-Encoding"], response.read()) == ("gzip", stored)
-        connection.request("GET", "/room/K7")
-        response = connection.getresponse()
-        assert response.headers["Cross-Origin-Opener-Policy"] == "same-origin"
-        assert response.read().startswith(b"app\n<script")

@@ -183,3 +183,27 @@ def test_a_proxy_is_sent_to_another_gateway_by_one_that_cannot_serve() -> None:
         request = UPGRADE.format(host="a", more=more).replace("\n", "\r\n").encode()
         (answer, *_) = (event for event in connection.feed(request, 0.0) if isinstance(event, Send))
         assert answer.data.startswith(f"HTTP/1.1 {status} ".encode())
+
+
+@pytest.mark.parametrize("allowed", [(), ("https://game.example",)])
+@pytest.mark.parametrize(
+    ("origin", "host", "answer"),
+    [
+        ("http://laptop.local:8080", "laptop.local:8080", True),
+        ("https://tunnel.example", "tunnel.example", True),
+        ("http://rebound.example:8080", "rebound.example:8080", False),
+        ("http://a.local.example:8080", "a.local.example:8080", False),
+        ("https://other.example", "localhost:8080", False),
+        ("http://other.local:8080", "laptop.local:8080", False),
+    ],
+)
+def test_origins_on_loopback_under_dev(
+    origin: str, host: str, allowed: tuple[str, ...], answer: bool
+) -> None:
+    assert Pages(allowed, is_local=True, is_dev_page=True).include(origin, [host]) is answer
+    assert not Pages(allowed, is_local=True).include(origin, [host])
+
+
+def test_a_listed_origin_may_connect_through_a_tunnel_without_forwarding_headers() -> None:
+    pages = Pages(["http://tunnel.example"], is_local=True, gateways=frozenset({"127.0.0.1:9000"}))
+    assert pages.include("http://tunnel.example", ["tunnel.example"])

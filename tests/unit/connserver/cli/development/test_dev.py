@@ -14,7 +14,7 @@ from connserver.plugin.invisible_fields import InvisibleField
 
 
 def test_the_start_ends_when_the_game_runs_the_files(capsys: pytest.CaptureFixture[str]) -> None:
-    reporter = DevReporter(ClusterConfig(), None, as_json=True)
+    reporter = DevReporter(ClusterConfig(), (), as_json=True)
     ready = [ProcessRecord("n1", "gateway", "gw-n1-0", 1, "ready", 0, "127.0.0.1:9000", "")]
     assert not reporter.starting(ready)
     reporter.reload("game: reloaded")
@@ -32,7 +32,7 @@ def test_the_start_ends_when_the_game_runs_the_files(capsys: pytest.CaptureFixtu
 def test_gateways_that_crashed_must_stay_up_before_the_start_is_complete(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    reporter = DevReporter(ClusterConfig(), None, as_json=True)
+    reporter = DevReporter(ClusterConfig(), (), as_json=True)
     reporter.is_synced = True
 
     def is_complete(now: float, state: str, restarts: int) -> bool:

@@ -68,12 +68,38 @@ function failed(error) {
 addEventListener("error", event => failed(event.error ?? event.message));
 addEventListener("unhandledrejection", event => failed(event.reason));
 
+// --- the plugins' notes, which only a browser with the key from unlock.html can read ---
+
+const RETRY_MS = 1000;
+const WRONG_KEY = { level: "warning", text: "To see plugin output here, open the `output` address that `dev` prints." };
+let key, following;
+try { key = localStorage["connserver.output.GAME_NAME"]; } catch { /* storage is blocked */ }
+
+async function follow(signal) {
+  const headers = { Authorization: `Bearer ${key}` };
+  while (!signal.aborted) {
+    try {
+      const response = await fetch("/.connserver/notes", { headers, signal, cache: "no-store" });
+      if (response.status === 304) continue;
+      if (response.status === 403) {  // `reset` has deleted the key
+        fromServer = [WRONG_KEY];
+        return show();
+      }
+      if (!response.ok) throw new Error(response.statusText);
+      fromServer = await response.json();
+      headers["If-None-Match"] = response.headers.get("ETag");
+      show();
+    } catch {
+      await new Promise(done => setTimeout(done, RETRY_MS));
+    }
+  }
+}
+
 // Browsers open few connections to one server, so only visible pages keep one.
-let source;
 function connect() {
-  source?.close();
-  source = document.hidden ? undefined : new EventSource("/.connserver/notes");
-  if (source) source.onmessage = event => { fromServer = JSON.parse(event.data); show(); };
+  following?.abort();
+  following = new AbortController();
+  if (key && !document.hidden) follow(following.signal);
 }
 document.addEventListener("visibilitychange", connect);
 connect();
