@@ -1,15 +1,18 @@
 // The nodes as this page observes them. A node is down while its first gateway does not answer, and it is the primary
 // while the game's updates name it.
 
-const SPAN_MS = 15000, PROBE_MS = 2000, RETRY_MS = 200, REPLICAS = 3;
+import { Probe } from "./probe.js";
+
+const SPAN_MS = 15000, REPLICAS = 3;
 const CHART_MS = 80;
-const OUTAGE_SHOWN_MS = 5000;  // a node restarts too quickly for the eye, so its card reports the outage for this long
+const OUTAGE_SHOWN_MS = 8000;  // a node restarts too quickly for the eye, so its card stays red for this much visible play
+const MIN_LANE_MS = 200;  // the chart shows an outage for at least this long
 const PAUSE_MS = 100;  // two ticks; a longer wait for an update is highlighted
 const chart = document.getElementById("chart"), pen = chart.getContext("2d"), style = getComputedStyle(chart);
-const sleep = ms => new Promise(done => setTimeout(done, ms));
 const portOf = url => new URL(url).port;
+const isRed = node => node.isDown || node.redMs > 0;
 const updates = [];  // arrival times
-let nodes = [], primary, ownGateway;
+let nodes = [], primary, lastPrimary, ownGateway;
 
 /** `gateways`: the name of each node → the addresses of its gateways. */
 export function watchNodes(gateways) {
@@ -18,11 +21,14 @@ export function watchNodes(gateways) {
     card.append(...["b", "span", "small"].map(tag => document.createElement(tag)));
     // The demo runs on one machine, where the port identifies a gateway.
     const urls = addresses.flatMap(address => window.GATEWAYS.filter(url => portOf(url) === portOf(`ws://${address}`)));
-    return { name, card, urls, isDown: false, history: [] };
+    return { name, card, urls, isDown: false, redMs: 0, history: [] };
   });
-  for (const node of nodes) if (node.urls.length) probe(node, node.urls[0]);
+  for (const node of nodes) if (node.urls.length) node.probe = new Probe(node.urls[0], isDown => setDown(node, isDown));
   showNodes();
-  setInterval(drawChart, CHART_MS);
+  setInterval(() => {
+    if (primary && !document.hidden) for (const node of nodes) node.redMs -= CHART_MS;
+    drawChart();
+  }, CHART_MS);
 }
 
 export function useGateway(url) {
@@ -33,59 +39,54 @@ export function useGateway(url) {
 export function recordUpdate(at, node) {
   updates.push(at);
   while (updates[1] < at - SPAN_MS) updates.shift();
-  primary = node;
+  const former = nodes.find(({ name }) => name === lastPrimary && name !== node);
+  if (former && !former.probe?.isWatching && !isRed(former)) {
+    // No probe could have seen it crash, because this page was frozen or is behind a proxy.
+    Object.assign(former, { redMs: OUTAGE_SHOWN_MS, outage: "or replaced" });
+    former.history.push({ role: "down", since: at });
+  }
+  primary = lastPrimary = node;
   showNodes();
 }
 
-// --- probes ---
-
-async function probe(node, url) {
-  const health = new URL("healthz", url.replace(/^ws/, "http"));
-  function setDown(isDown) {
-    if (isDown && !node.isDown && primary === node.name) primary = undefined;  // until the next update names one
-    if (isDown !== node.isDown) node[isDown ? "downAt" : "upAt"] = performance.now();
-    node.isDown = isDown;
-    showNodes();
+function setDown(node, isDown) {
+  if (isDown === node.isDown) return;
+  node.isDown = isDown;
+  if (isDown) {
+    node.downAt = performance.now();
+    if (primary === node.name) primary = undefined;  // until the next update names one
+  } else {
+    node.redMs = OUTAGE_SHOWN_MS;
+    node.outage = `for ${((performance.now() - node.downAt) / 1000).toFixed(1)} s`;
   }
-  for (;;) {
-    // Browsers delay WebSockets after failed attempts, which would slow down the game's own reconnect. So try HTTP first.
-    const answer = await fetch(health, { method: "HEAD", mode: "no-cors", signal: AbortSignal.timeout(PROBE_MS) }).catch(() => {});
-    setDown(!answer);
-    if (answer && await staysOpen(url, () => setDown(true))) continue;
-    setDown(true);
-    await sleep(RETRY_MS);
-  }
-}
-
-/**
- * Holds an idle connection, which breaks at the moment when its gateway dies. It ends before the login is due, but
- * overlaps the next one, because a node can restart while a busy browser is between two probes.
- */
-function staysOpen(url, onBreak) {
-  const socket = new WebSocket(url, "connserver.v1.json");
-  setTimeout(() => socket.close(), 2 * PROBE_MS);
-  socket.onopen = () => socket.addEventListener("close", event => { if (!event.wasClean) onBreak(); });
-  return new Promise(resolve => {
-    socket.onclose = event => resolve(event.wasClean);
-    setTimeout(resolve, PROBE_MS, true);
-  });
+  showNodes();
 }
 
 // --- drawing ---
 
+function roleOf({ name, isDown }) {
+  if (name === primary) return "primary";
+  return isDown ? "down" : "up";
+}
+
+/** The two lines below a node's name. */
+function describe(node, role) {
+  if (node.isDown) return [role, "no gateway"];
+  if (isRed(node)) return role === "primary" ? [role, "was down"] : ["was down", node.outage];
+  const title = role === "up" && nodes.length <= REPLICAS ? "backup" : role;
+  if (!node.probe) return [title, "not probed"];
+  return [title, node.urls.includes(ownGateway) ? "your gateway" : ""];
+}
+
 function showNodes() {
   const now = performance.now();
-  for (const { name, card, urls, isDown, downAt, upAt, history } of nodes) {
-    const role = name === primary ? "primary" : isDown ? "down" : "up";
-    if (history.at(-1)?.role !== role) history.push({ role, since: now });
+  for (const node of nodes) {
+    const { name, card, history } = node;
+    const role = roleOf(node), last = history.at(-1);
+    if (last?.role !== role) history.push({ role, since: last?.role === "down" ? Math.max(now, last.since + MIN_LANE_MS) : now });
     while (history[1]?.since < now - SPAN_MS) history.shift();
-    const wasDown = role === "up" && now - upAt < OUTAGE_SHOWN_MS;
-    const texts = wasDown ? [name, "was down", `for ${((upAt - downAt) / 1000).toFixed(1)} s`] : [
-      name,
-      role === "up" && nodes.length <= REPLICAS ? "backup" : role,
-      !urls.length ? "not probed" : isDown ? "no gateway" : urls.includes(ownGateway) ? "your gateway" : "",
-    ];
-    card.className = wasDown ? "down" : role;
+    const texts = [name, ...describe(node, role)];
+    card.className = isRed(node) ? `${role} down` : role;
     texts.forEach((text, index) => { if (card.children[index].textContent !== text) card.children[index].textContent = text; });
   }
 }

@@ -67,6 +67,9 @@ def test_the_game_is_played_by_mouse_keys_and_touch(demo: tuple[Cluster, str], t
         tab.look(width=360, height=740)
         open_game(tab, demo[1])
         assert tab.run("document.documentElement.scrollWidth <= innerWidth")
+        assert tab.run("drill.getBoundingClientRect().bottom < innerHeight / 2"), (
+            "the instruction comes first"
+        )
         box = tab.run("field.getBoundingClientRect().toJSON()")
         centre = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
         pawn = "room.shared.pawns[room.key]"

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
+import subprocess
+from pathlib import Path
+
 import pytest
 
 from connserver.protocol.ids import named_id, partition_of
@@ -27,3 +31,10 @@ def test_a_visitor_plays_at_once_in_the_group_that_a_drill_hits() -> None:
 def test_the_page_has_the_field_of_the_gems_template() -> None:
     template = ROOT / "connserver/devtools/scaffold/gems/field.js.template"
     assert (ROOT / "plugins/demo_page/field.js").read_bytes() == template.read_bytes(), "copy the template"
+
+
+@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
+def test_the_page_shows_a_killed_node_as_down(tmp_path: Path) -> None:
+    shutil.copytree(Path(__file__).parents[2] / "plugins" / "demo_page", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "package.json").write_text('{"type": "module"}')
+    subprocess.run(["node", shutil.copy(Path(__file__).with_name("demo_nodes.mjs"), tmp_path)], check=True)
