@@ -121,6 +121,18 @@ def test_methods_of_objects_and_avatars(tab: Tab) -> None:
     shows(tab, "events", "left yard")
 
 
+def test_a_phone_shows_the_reply_beside_rounded_state(tab: Tab) -> None:
+    tab.look(width=390, height=700)
+    log_in(tab, "pia")
+    call(tab, "join yard")
+    call(tab, "avatar.walk in yard", x="1.123456", y="0.5")
+    tab.until("[...document.querySelectorAll('#state code')].some(code => code.textContent === '1.12')")
+    assert tab.run("calls.getBoundingClientRect().top") >= 0
+    assert tab.run("document.querySelector('#state code').getBoundingClientRect().bottom < innerHeight")
+    assert tab.run("document.documentElement.scrollWidth <= innerWidth")
+    tab.look(width=1280, height=900)
+
+
 def test_an_offline_player_catches_up(tab: Tab) -> None:
     for user in ("cleo", "dot"):
         log_in(tab, user)
@@ -137,7 +149,7 @@ def test_an_offline_player_catches_up(tab: Tab) -> None:
     shows(tab, "calls", "Waiting for the reply")
     tab.press("Go online")
     shows(tab, "events", MARKUP)
-    shows(tab, "state", f'["cleo","dot","{MARKUP}","late"]')
+    shows(tab, "state", f'["cleo", "dot", "{MARKUP}", "late"]')
 
 
 def test_a_room_shows_its_fast_fields_and_unused_features_are_no_errors(tab: Tab) -> None:

@@ -11,6 +11,7 @@ import { Log, State, knownObjects } from "./views.js";
 
 const POLL_MS = 1000;
 const REDRAW_MS = 200;
+const TWO_COLUMNS = matchMedia("(min-width: 64rem)");  // as in playground.css
 const LOGIN = [member("user", "text"), member("token", "text"), member("build", "integer", { default: 0 })];
 
 /* The players and the forms survive a visit to another page of the console. */
@@ -68,6 +69,11 @@ class Caller extends Component {
   render({ player, groups }, { objects }) {
     const actions = groups.flatMap(([, group]) => group).filter(({ send }) => send);
     const { title, members, roles = [], send } = actions.find((action) => action.title === chosenTitle) ?? actions[0];
+    const call = (fields) => {
+      // In one column, this brings the button, the reply and the state onto one screen.
+      if (!TWO_COLUMNS.matches) document.getElementById("calls").scrollIntoView();
+      return player.run(title, fields, send);
+    };
     const suggest = ({ target }) => target.list && this.setState({ objects: knownObjects(player, players) });
     return html`
       <section onfocusin=${suggest}>
@@ -80,8 +86,7 @@ class Caller extends Component {
           </select>
         </label>
         ${roles.length > 0 && html`<p class="hint">Only for ${listed(roles)}. Grant a role on the player's page.</p>`}
-        <${Form} key=${title} members=${members} draft=${drafts[`/${title}`] ??= {}} button="Call"
-          submit=${(fields) => player.run(title, fields, send)} />
+        <${Form} key=${title} members=${members} draft=${drafts[`/${title}`] ??= {}} button="Call" submit=${call} />
         <datalist id="known-objects">${objects.map(([id, text]) => html`<option value=${id}>${text}</option>`)}</datalist>
       </section>`;
   }
@@ -108,8 +113,10 @@ const Session = ({ player, game, select }) => {
       <button type="button" onClick=${logOut}>Log out</button>
     </p>
     <div class="halves">
-      <div><${Caller} player=${player} groups=${actionsOf(player, game)} /><${Log} title="Calls" entries=${player.calls} hasOutcomes /></div>
-      <div><${State} player=${player} states=${game.states} /><${Log} title="Events" entries=${player.events} /></div>
+      <${Caller} player=${player} groups=${actionsOf(player, game)} />
+      <${Log} title="Calls" entries=${player.calls} limit=${TWO_COLUMNS.matches ? 3 : 1} hasOutcomes />
+      <${State} player=${player} states=${game.states} />
+      <${Log} title="Events" entries=${player.events} />
     </div>`;
 };
 

@@ -1,14 +1,14 @@
 /* What a test player has received: state, replies and events. */
 
 import { to } from "../address.js";
-import { Fields, Value } from "../fields.js";
+import { Value } from "../fields.js";
 import { html } from "../html.js";
 import { count, duration, formatTime } from "../words.js";
+import { Tree } from "./tree.js";
 
 const MAX_ENTITIES = 100;
 
-const rounded = (value) => Math.round(value * 100) / 100;
-const fieldsOf = ({ x, y, fields }) => ({ x: rounded(x), y: rounded(y), ...fields });
+const fieldsOf = ({ x, y, fields }) => ({ x, y, ...fields });
 const hasFields = (fields) => Object.keys(fields ?? {}).length > 0;
 
 const nearest = ({ entities, me }) => [...entities.values()].filter((entity) => entity !== me)
@@ -17,7 +17,7 @@ const nearest = ({ entities, me }) => [...entities.values()].filter((entity) => 
 
 const Shared = ({ title, path, fields }) => html`
   <h3>${path ? html`<a href=${to(path)}>${title}</a>` : title}</h3>
-  ${hasFields(fields) ? html`<${Fields} object=${{ fields }} />` : html`<p class="empty">No shared fields.</p>`}`;
+  ${hasFields(fields) ? html`<${Tree} value=${fields} />` : html`<p class="empty">No shared fields.</p>`}`;
 
 const World = ({ world }) => {
   const rows = nearest(world).map((entity) => [`${entity.kind} ${entity.id}`, fieldsOf(entity)]);
@@ -27,7 +27,7 @@ const World = ({ world }) => {
     ${rows.length > 0 && html`
       <details>
         <summary class="hint">${count(rows.length, "entity", "entities")} nearby</summary>
-        <${Fields} object=${{ fields: Object.fromEntries(rows) }} />
+        <${Tree} value=${Object.fromEntries(rows)} />
       </details>`}
     ${hasFields(world.state) && html`<${Shared} title=${`World ${world.name}`} fields=${world.state} />`}`;
 };
@@ -55,15 +55,23 @@ const Outcome = ({ result = {}, error, ms }) => {
       ${error.incident && html` <a href=${to(["failures", error.incident])}>Traceback</a>`}</div>`;
 };
 
-export const Log = ({ title, entries, hasOutcomes }) => html`
-  <section id=${title.toLowerCase()}>
-    <h2>${title}</h2>
-    ${entries.length ? html`
-      <ol class="entries" tabindex="0" aria-label=${`${title}, newest first`}>${entries.map((entry) => html`
-        <li key=${entry.key}>
-          <small><time datetime=${entry.at}>${formatTime(entry.at)}</time></small> <strong>${entry.title}</strong>
-          ${hasFields(entry.fields) && html` <${Value} value=${entry.fields} />`}
-          ${hasOutcomes && html`<${Outcome} ...${entry} />`}
-        </li>`)}
-      </ol>` : html`<p class="empty">None yet.</p>`}
+const Entries = ({ title, entries, hasOutcomes }) => html`
+  <ol class="entries" tabindex="0" aria-label=${`${title}, newest first`}>${entries.map((entry) => html`
+    <li key=${entry.key}>
+      <small><time datetime=${entry.at}>${formatTime(entry.at)}</time></small> <strong>${entry.title}</strong>
+      ${hasFields(entry.fields) && html` <${Value} value=${entry.fields} />`}
+      ${hasOutcomes && html`<${Outcome} ...${entry} />`}
+    </li>`)}
+  </ol>`;
+
+/** The entries beyond `limit` are collapsed. */
+export const Log = ({ entries, limit = Infinity, ...list }) => html`
+  <section id=${list.title.toLowerCase()}>
+    <h2>${list.title}</h2>
+    ${entries.length ? html`<${Entries} ...${list} entries=${entries.slice(0, limit)} />` : html`<p class="empty">None yet.</p>`}
+    ${entries.length > limit && html`
+      <details>
+        <summary class="hint">${entries.length - limit} earlier</summary>
+        <${Entries} ...${list} entries=${entries.slice(limit)} />
+      </details>`}
   </section>`;
