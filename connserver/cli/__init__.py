@@ -166,7 +166,7 @@ class LazyGroup(click.Group):
     envvar="CS_CLUSTER",
     default="cluster.toml",
     metavar="FILE",
-    help="The cluster's configuration file. Default: $CS_CLUSTER, or ./cluster.toml.",
+    help="The cluster's configuration file. Default: $CS_CLUSTER, or the nearest cluster.toml.",
 )
 @click.option(
     "--state-dir",

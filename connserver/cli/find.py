@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver import system
 from connserver.cli.output import echo
 from connserver.errors import ClusterError
 
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
 
 NEVER_GUESSING: Final = frozenset({"bench", "dev", "down", "drill", "reset", "restore", "test", "up"})
 """Commands that a developer types in a game's directory, and that must not hit a service from a wrong one."""
+ONLY_IN_PLACE: Final = NEVER_GUESSING - {"dev"}
+"""Commands that do not use a parent directory's cluster.toml either. `dev` cannot harm a running cluster."""
 
 
 def _is_missing(path: Path) -> bool:
@@ -28,14 +32,35 @@ def _is_missing(path: Path) -> bool:
         return False
 
 
-def _only_service_file(root: click.Context, missing: str) -> Path:
-    """Return the cluster.toml of this machine's only service, if the user has not asked for another file."""
+def _enclosing_file() -> Path | None:
+    """Return the nearest cluster.toml above the working directory, if it belongs to this account.
+
+    Anyone can put one into a directory such as /tmp, and its plugins would run as this account.
+    """
+    with suppress(OSError):
+        for folder in Path.cwd().parents:
+            file = folder / "cluster.toml"
+            if file.exists():
+                return file if system.is_owned_by(file, system.user_id()) else None
+    return None
+
+
+def _implied_file(root: click.Context, missing: str) -> Path:
+    """Return the cluster.toml of this machine's only service, or else of the game around the working
+    directory, if the user has not asked for another file."""
     from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX, manageable_services
 
     is_default = root.get_parameter_source("cluster") is click.core.ParameterSource.DEFAULT
     files = [unit.cluster_file for unit in manageable_services()] if is_default else []
     if len(files) == 1 and root.invoked_subcommand not in NEVER_GUESSING:
         return files[0]
+    if is_default and (enclosing := _enclosing_file()):
+        if root.invoked_subcommand not in ONLY_IN_PLACE:
+            return enclosing
+        raise ClusterError(
+            f"{missing} does not exist here; run this command in {enclosing.parent}, or select a cluster "
+            "with --cluster"
+        )
     services = f". This machine's services run {' and '.join(map(str, files))}" if files else ""
     if is_default and not files and any(SYSTEM_UNITS.glob(f"{UNIT_PREFIX}*.service")):
         services = ". To manage this machine's service, use sudo"
@@ -62,7 +87,7 @@ def load(
     options: dict[str, str | None] = context.find_root().obj
     path = options["cluster"] = file or options["cluster"] or "cluster.toml"
     if file is None and _is_missing(Path(path)):
-        path = options["cluster"] = str(_only_service_file(context.find_root(), path))
+        path = options["cluster"] = str(_implied_file(context.find_root(), path))
     state_dir = options["state_dir"]
     flags = Overrides(
         node=options["node"],

@@ -15,13 +15,14 @@ from connserver.admin.roles import login_name
 from connserver.cli.find import admin, load
 from connserver.cli.output import echo, json_option, open_page, print_json
 from connserver.errors import ClusterError
+from connserver.limits import PROCESS_START_S
 from connserver.protocol.names import user_name_problem
 
 if TYPE_CHECKING:
     from connserver.admin.client import Admin
     from connserver.config import Endpoint
 
-START_TIMEOUT_S: Final = 20.0 * system.IMPORT_TIME_FACTOR
+START_TIMEOUT_S: Final = PROCESS_START_S * system.IMPORT_TIME_FACTOR
 ROLES: Final = ("viewer", "moderator", "operator")
 LOOPBACK: Final = "127.0.0.1"
 

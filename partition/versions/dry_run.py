@@ -26,6 +26,8 @@ from partition.versions.staging import StagedPlugin, with_source_paths
 START_TIMEOUT_S = PROCESS_START_S * system.IMPORT_TIME_FACTOR
 LOAD_TIMEOUT_S = PLUGIN_CHECK_S * system.IMPORT_TIME_FACTOR
 
+STARVED_SHARE: Final = 0.75
+"""If a process has waited for a CPU core for this share of its time limit, the plugin is not to blame."""
 MAX_STDERR_BYTES: Final = 600
 """How much of a crashed process's standard error a message quotes."""
 MEMORY_ERRORS: Final = re.compile(
@@ -35,6 +37,10 @@ MEMORY_ERRORS: Final = re.compile(
 
 Exchange = Callable[[Request, float], Reply]
 """Sends a request and returns its reply. Raises TimeoutError after this many seconds."""
+
+
+class Starved(TimeoutError):
+    """A request timed out because the machine is overloaded. The message has the evidence and the remedy."""
 
 
 class DryRun:
@@ -48,9 +54,9 @@ class DryRun:
 
     def load(self, request: Load) -> Loaded | None:
         """Load the plugins, and compare them with the running ones. For None, see `Load.can_revert`."""
-        problem = f"the plugin was not loaded within {LOAD_TIMEOUT_S:g} s; do less work when it is imported"
+        problem = f"the plugin was not loaded within {LOAD_TIMEOUT_S:g} s"
         try:
-            return self._ask(request, LOAD_TIMEOUT_S, problem).loaded
+            return self._ask(request, LOAD_TIMEOUT_S, problem, "do less work when it is imported").loaded
         except PluginLoadError as error:
             if request.budget is None or not MEMORY_ERRORS.search(str(error)):
                 raise
@@ -58,18 +64,21 @@ class DryRun:
 
     def scan(self, batches: Iterable[list[Item]]) -> Verdict:
         """Test all items of the scope, however long that takes."""
-        problem = f"a migration has made no progress for {PLUGIN_TEST_S} s; look for an endless loop in it"
+        problem = f"a migration has made no progress for {PLUGIN_TEST_S} s"
+        remedy = "look for an endless loop in it"
         for batch in batches:
-            self._ask(Test(batch), PLUGIN_TEST_S, problem)
-        verdict = self._ask(Finish(), PLUGIN_TEST_S, problem).verdict
+            self._ask(Test(batch), PLUGIN_TEST_S, problem, remedy)
+        verdict = self._ask(Finish(), PLUGIN_TEST_S, problem, remedy).verdict
         assert verdict is not None
         return verdict
 
-    def _ask(self, request: Request, timeout_s: float, if_late: str) -> Reply:
+    def _ask(self, request: Request, timeout_s: float, if_late: str, remedy: str) -> Reply:
         try:
             reply = self._exchange(request, timeout_s)
+        except Starved as starved:
+            raise PluginLoadError(f"{if_late}, because {starved}") from None
         except TimeoutError:
-            raise PluginLoadError(if_late) from None
+            raise PluginLoadError(f"{if_late}; {remedy}") from None
         if reply.error:
             error_type = DeliversAgain if reply.delivers_again else PluginLoadError
             raise error_type(with_source_paths(reply.error, self._copies))
@@ -105,9 +114,16 @@ def _exchange(
     process: subprocess.Popen[bytes], stderr: IO[bytes], request: Request, timeout_s: float
 ) -> Reply:
     assert process.stdin is not None and process.stdout is not None
+    waited_before_s, _ = system.cpu_wait(process.pid)
     with suppress(OSError):  # it has ended, which the missing reply shows
         write_frame(process.stdin, request)
     if not system.wait_for_output(process.stdout.fileno(), timeout_s):
+        waited_s = system.cpu_wait(process.pid)[0] - waited_before_s
+        if waited_s >= STARVED_SHARE * timeout_s:
+            raise Starved(
+                f"this machine is overloaded: the check waited {waited_s:.0f} s for a CPU core; try again "
+                "when it is less busy"
+            )
         raise TimeoutError
     with suppress(msgspec.DecodeError):
         return msgspec.msgpack.decode(read_frame(process.stdout), type=Reply)

@@ -86,7 +86,7 @@ class CommandLine:
 
     def _imported_extras(self) -> Iterator[str]:
         pattern = rf"\n(?:from|import) connserver\.({'|'.join(GAME_EXTRAS)})"
-        for word in (".", os.environ.get("CS_CLUSTER", ""), *self.arguments):
+        for word in (".", os.environ.get("CS_CLUSTER", ""), self._settings_file(), *self.arguments):
             folder = _folder(word.removeprefix("--cluster=")) if word.endswith(".toml") else word
             if not os.path.isdir(folder) or self._is_clone(folder):
                 continue

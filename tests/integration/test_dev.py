@@ -68,9 +68,9 @@ def game(place: Path, gateway_port: int) -> Path:
 class Dev:
     """`cs-cluster dev --json` and its output."""
 
-    def __init__(self, game: Path) -> None:
+    def __init__(self, game: Path, port: int) -> None:
         self.process = subprocess.Popen(
-            [*CLI, "--state-dir", str(game.parent / "state"), "dev", "--port=0", "--lag=10", "--json"],
+            [*CLI, "--state-dir", str(game.parent / "state"), "dev", f"--port={port}", "--lag=10", "--json"],
             cwd=game,
             stdout=subprocess.PIPE,
             bufsize=0,  # `select` would miss a buffered line
@@ -90,8 +90,8 @@ class Dev:
 
 
 @pytest.fixture(scope="module")
-def dev(game: Path) -> Iterator[Dev]:
-    running = Dev(game)
+def dev(game: Path, gateway_port: int) -> Iterator[Dev]:
+    running = Dev(game, gateway_port)  # as in the tutorial; test_dev_visitors.py has a separate port
     yield running
     running.process.send_signal(signal.SIGINT)
     assert running.process.wait(STOP_S) == 0
@@ -170,7 +170,8 @@ def test_an_upgrade_can_be_finished_while_dev_runs(dev: Dev, game: Path) -> None
 def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> None:
     page = urllib.request.urlopen(dev.urls["page"], timeout=15)
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"
-    assert "[9123, 9124, 9125]" in page.read().decode()
+    html = page.read().decode()
+    assert "[9123, 9124, 9125]" in html and "notes_box.js" in html
     gateways = urllib.request.urlopen(dev.urls["page"] + ".connserver/gateways.js", timeout=15).read()
     assert f'["", {gateway_port + 2}]' in gateways.decode()
     library = urllib.request.urlopen(dev.urls["page"] + "connserver.min.js", timeout=15)

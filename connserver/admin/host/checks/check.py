@@ -17,6 +17,7 @@ from connserver.admin.host.checks.prerequisites import (
     exposed_secrets,
     few_nodes,
     file_faults,
+    missing_name,
     notifier_problem,
     provider_problem,
     replaced_database,
@@ -110,6 +111,7 @@ def validate(
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     findings.append(Finding(note=copy_notice(config)))
+    findings.append(Finding(note=missing_name(config)))
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
         plugin_problem(config, notes.append, on_legacy=on_legacy, on_edition=on_edition)

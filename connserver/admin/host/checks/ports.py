@@ -176,4 +176,7 @@ def _clusters_by_port(state_dir: Path) -> dict[int, _OtherCluster]:
 def _config_file(supervisor: psutil.Process) -> Path:
     """Return the cluster.toml with which a supervisor was started."""
     files = (word.removeprefix("--cluster=") for word in supervisor.cmdline() if word.endswith(".toml"))
-    return Path(supervisor.cwd(), next(files, supervisor.environ().get("CS_CLUSTER") or "cluster.toml"))
+    name = next(files, supervisor.environ().get("CS_CLUSTER") or "cluster.toml")
+    start = Path(supervisor.cwd())
+    candidates = [folder / name for folder in (start, *start.parents)]  # `dev` also runs in a subdirectory
+    return next(filter(Path.exists, candidates), candidates[0])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import tomllib
 from contextlib import suppress
 from datetime import UTC, datetime
 from importlib.util import find_spec
@@ -24,6 +25,7 @@ from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.storage.replacement import external_dsn
 from connserver.util.extras import missing_extra
 from connserver.util.files import replace_file
+from connserver.util.text_file import decode_text
 
 SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
@@ -192,6 +194,20 @@ def other_game(config: ClusterConfig) -> str:
     return (
         f"This reuses the game data of {last}, because both clusters are called {config.cluster.name!r}. A "
         "different `name` under [cluster] gives this one its own game data."
+    )
+
+
+def missing_name(config: ClusterConfig) -> str:
+    """Return a warning if cluster.toml does not name its cluster; else ""."""
+    try:
+        if "name" in tomllib.loads(decode_text(config.file.read_bytes())).get("cluster", {}):
+            return ""
+    except (OSError, ValueError):
+        return ""
+    name = config.cluster.name
+    return (
+        f"{config.file.name} has no `name` under [cluster], so it shares its data with any cluster called "
+        f'{name!r} on this machine. Write name = "{name}" to keep that data, or another name to start empty.'
     )
 
 

@@ -217,12 +217,17 @@ def test_a_plugin_that_cannot_be_loaded_changes_nothing(world: World, tmp_path: 
     assert str(tmp_path / "n1") not in result  # the message names the original folder, not the copy
 
 
+@pytest.mark.parametrize(
+    ("waited_s", "advice"), [(0.0, "; do less work"), (0.29, ", because this machine is")]
+)
 def test_a_plugin_that_hangs_while_it_is_loaded_is_refused(
-    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waited_s: float, advice: str
 ) -> None:
+    waits = iter([5.0, 5.0 + waited_s])
+    monkeypatch.setattr("connserver.system.cpu_wait", lambda pid: (next(waits), False))
     monkeypatch.setattr("partition.versions.dry_run.LOAD_TIMEOUT_S", 0.3)
     bad = plugin_folder(tmp_path / "bad", "bad", "import time\ntime.sleep(60)")
-    assert "not loaded within 0.3 s" in world.refused("attach", folder=bad)
+    assert f"not loaded within 0.3 s{advice}" in world.refused("attach", folder=bad)
 
 
 @pytest.mark.slow

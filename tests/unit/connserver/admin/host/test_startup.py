@@ -19,6 +19,7 @@ from connserver.admin.host.checks.ports import refuse_taken_endpoints
 from connserver.admin.host.checks.prerequisites import (
     exposed_secrets,
     full_disks,
+    missing_name,
     other_game,
     refuse_renamed_node,
     remember_file,
@@ -130,6 +131,14 @@ def test_a_full_disk_ends_the_first_start_and_later_only_warns(
         (tmp_path / "new" / "gems" / node.name).mkdir(parents=True)
         (tmp_path / "new" / "gems" / node.name / "incarnation").touch()
     assert f"the disk of {tmp_path / 'new' / 'gems'}" in full_disks(config)
+
+
+def test_a_cluster_without_a_name_is_noticed(tmp_path: Path) -> None:
+    config = ClusterConfig(file=tmp_path / "cluster.toml")
+    config.file.write_text('[[nodes]]\nname = "n1"\n')
+    assert 'Write name = "demo" to keep that data' in missing_name(config)
+    config.file.write_text('[cluster]\nname = "demo"\n')
+    assert not missing_name(config)
 
 
 def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
