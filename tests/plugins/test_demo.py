@@ -35,6 +35,6 @@ def test_the_page_has_the_field_of_the_gems_template() -> None:
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
 def test_the_page_shows_a_killed_node_as_down(tmp_path: Path) -> None:
-    shutil.copytree(Path(__file__).parents[2] / "plugins" / "demo_page", tmp_path, dirs_exist_ok=True)
+    shutil.copytree(ROOT / "plugins/demo_page", tmp_path, dirs_exist_ok=True)
     (tmp_path / "package.json").write_text('{"type": "module"}')
     subprocess.run(["node", shutil.copy(Path(__file__).with_name("demo_nodes.mjs"), tmp_path)], check=True)
