@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import re
+import runpy
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from connserver.cli import group
+from connserver.client import Client, Room, SyncClient, SyncRoom, SyncWorld, World
 from connserver.devtools.game_types.csharp import write_csharp
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.gdscript import write_gdscript
@@ -21,6 +22,7 @@ from connserver.devtools.scaffold import CLIENT_FILES, Game, scaffold
 from connserver.testing import TestWorld
 from tests.integration import npm
 from tests.integration.client_drivers import HERE, LIBRARY
+from tests.support.typing_checks import mypy
 
 pytestmark = pytest.mark.integration
 
@@ -28,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[2]
 MCS = shutil.which("mcs")
 
 PYTHON = """\
-from game_types import ClanPromoteResult, Client, Color, Match, Rank, Result2, Rights
+from game_types import ClanPromoteResult, Client, Color, Match, Rank, Result2, Rights, SyncClient, SyncMatch
 
 async def play(me: Client) -> None:
     match: Match = await me.join("match", mode="duel", color="blue")
@@ -61,6 +63,26 @@ async def play(me: Client) -> None:
     realm.of_kind("hero")[0].fields["gold"]  # wrong
     count = realm.input("realm.hit", target="a") + (await realm.call("realm.sell", item="hat"))["result"]
     realm.input("realm.sell", target="a")  # wrong
+
+with SyncClient("127.0.0.1:9000", game_loop=True) as game:
+    duel: SyncMatch = game.join("match", mode="duel")
+    duel.shared["pawns"]["ann"]["x"].hex()
+    duel.shared["seed"]  # wrong
+    duel.call("room.who", limit=1)
+    duel.call("match.steer", dx=1, dy=0)
+    duel.start_call("match.ster", dx=1, dy=0)  # wrong
+    duel.input("match.steer", dx="1", dy=0)  # wrong
+    game.start_join("turn-based").then(lambda room: room.shared["turn"] + 1)
+    game.start_join("match", mode="solo")  # wrong
+    game.join("lobby", history=3).call("room.send", text="hi")
+    total: int = game.call("chat.count")["result"] + game.shared["coins"] + game.game_state("live")["factor"]
+    game.start_call("chat.say", text="hi").then(lambda reply: reply["listeners"] + 1)
+    game.call("chat.say")  # wrong
+    game.game_state("live")["secret"]  # wrong
+    land = game.world("realm", chunks=False)
+    total = land.me.fields["gold"] + land.of_kind("cave-troll")[0].fields["hp"] + land.state["wave"]
+    land.of_kind("hero")[0].fields["gold"]  # wrong
+    game.start_world("realm").then(lambda world: world.call("realm.sell", item="hat")["result"] + 1)
 """
 
 TYPESCRIPT = """\
@@ -201,7 +223,7 @@ def last(ctx: Context, me: Object, later: Later) -> AFirstResult: ...
 @plugin.method("any.room")
 def room(ctx: Context, me: Object, **more: int) -> dict[str, dict[str, bool]]: ...
 
-for number, kind in enumerate(["any", "client", "none", "room", "turn-based", "turn_based"]):
+for number, kind in enumerate(["any", "client", "none", "room", "sync-room", "turn-based", "turn_based"]):
     plugin.room(kind)(type(f"Kind{number}", (RoomObject,), {"__module__": __name__}))
 """
 """Names that the written files use themselves, and that both kinds of files cannot use as they are."""
@@ -225,18 +247,15 @@ def wrong_lines(program: str) -> list[int]:
     return [number for number, line in enumerate(program.splitlines(), start=1) if "wrong" in line]
 
 
-def mypy(folder: Path, *files: str) -> list[tuple[str, int]]:
-    """The lines with errors."""
-    cache = ["--config-file", str(ROOT / "pyproject.toml"), "--cache-dir", str(ROOT / ".mypy_cache")]
-    command = [sys.executable, "-m", "mypy", "--strict", *cache, *files]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    assert done.returncode < 2 and not done.stderr, done.stdout + done.stderr
-    return [(name, int(line)) for name, line in re.findall(r"^(\S+):(\d+): error", done.stdout, re.MULTILINE)]
-
-
 def test_mypy_flags_the_incorrect_lines(folder: Path) -> None:
     (folder / "play.py").write_text(PYTHON)
     assert mypy(folder, "play.py", "game_types.py") == [("play.py", line) for line in wrong_lines(PYTHON)]
+
+
+def test_the_python_module_has_the_librarys_own_classes(folder: Path) -> None:
+    module = runpy.run_path(str(folder / "game_types.py"))
+    names = "Client", "Match", "RealmWorld", "SyncClient", "SyncMatch", "SyncRealmWorld"
+    assert [module[name] for name in names] == [Client, Room, World, SyncClient, SyncRoom, SyncWorld]
 
 
 def test_tsc_flags_the_incorrect_lines(folder: Path) -> None:
@@ -278,8 +297,9 @@ def test_any_name_produces_valid_files(tmp_path: Path) -> None:
     compile(python, "game_types.py", "exec")
     assert mypy(tmp_path, "game_types.py") == []
     assert re.findall(r"class (\w+)\(client.Room", python) == [
-        "Any2", "Client2", "None2", "Room", "TurnBased", "TurnBased2"
+        "Any2", "Client2", "None2", "Room", "SyncRoom", "TurnBased", "TurnBased2"
     ]  # fmt: skip
+    assert "SyncRoom2 = client.SyncRoom" in python
     assert "self: int, fixed: int | None, method: str" in python
     assert "interface string2 {" in typescript and "interface string {" not in typescript
     # The names that release 0.6.0 generates come first.

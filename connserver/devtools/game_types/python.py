@@ -1,14 +1,15 @@
-"""Writes a game as a Python module with a fully typed `Client`."""
+"""Writes a game as a Python module with a fully typed `Client` and `SyncClient`."""
 
 from __future__ import annotations
 
 import json
 import keyword
 from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind, World
-from connserver.devtools.game_types.shapes import Enumeration, unique_name
+from connserver.devtools.game_types.shapes import ANY, Enumeration, unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -25,19 +26,31 @@ from connserver.protocol.annotations import (
 HEADER: Final = '''\
 """Written by `cs-cluster types` from the plugins of cluster.toml.
 
-Import `Client` from here instead of from connserver.client: it is the same class, with types.
+Import `Client` or `SyncClient` from here instead of from connserver.client: it is the same class, with types.
 """
-# mypy: disable-error-code="override"
+# mypy: disable-error-code="override,overload-overlap"
 # ruff: noqa
 # fmt: off
 
 from __future__ import annotations
 
-from typing import Final as _Final
+from typing import Final as _Final, Generic as _Generic, TypeVar as _TypeVar
 from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict, overload
 
 from connserver import client
 '''
+
+SNAPSHOT: Final = """\
+_Fields = _TypeVar("_Fields")
+
+class _Snapshot(client.EntitySnapshot, _Generic[_Fields]):
+    @property
+    def fields(self) -> _Fields: ..."""
+
+BUILTIN_ROOM_METHODS: Final = [
+    Method(f"room.{name}", (), True, MapOf(ANY)) for name in ("send", "update", "who")
+]
+"""`SyncRoom` calls these by name, where `Room` has methods."""
 
 PRIMITIVE_TYPES: Final = {
     "text": "str",
@@ -52,15 +65,33 @@ PRIMITIVE_TYPES: Final = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class _Class:
+    """A subclass of the library's `base[argument]` for type checkers. At run time, it is `base` itself."""
+
+    name: str
+    base: str
+    members: list[str]
+    argument: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Overload:
+    parameters: list[str]
+    result: str
+
+
 def write_python(game: Game) -> str:
     """Return the module's source code."""
     blocks = [_enum(name, enum) for name, enum in game.enums.items()]
     blocks += [_record(name, members) for name, members in game.records.items()]
-    checked = [*map(_room, game.rooms), *map(_world, game.worlds), _client(game)]
+    classes = [*_AsyncApi(game).classes(), *_SyncApi(game).classes()]
+    checked = [_class(each) for each in classes]
+    if game.worlds:
+        checked.insert(0, SNAPSHOT)
+    aliases = [f"    {each.name} = client.{each.base}" for each in classes]
     blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
-    names = [f"    {room.class_name} = client.Room" for room in game.rooms]
-    names += [f"    {world.class_name} = client.World" for world in game.worlds]
-    blocks[-1] += "\n\nelse:\n" + "\n".join([*names, "    Client = client.Client"])
+    blocks[-1] += "\n\nelse:\n" + "\n".join(aliases)
     return HEADER + "\n\n" + "\n\n\n".join(blocks) + "\n"
 
 
@@ -88,92 +119,168 @@ def _member(member: Member) -> str:
     return f"NotRequired[{_type(member.type)}]" if member.is_optional else _type(member.type)
 
 
-def _room(room: RoomKind) -> str:
-    body = "\n\n".join(filter(None, [_calls(room.methods), _inputs(room.methods)]))
-    return f"class {room.class_name}(client.Room[{room.shared}]):\n" + (body or "    pass")
+class _AsyncApi:
+    """Describes `Client`, its rooms and its worlds."""
+
+    def __init__(self, game: Game) -> None:
+        self._game = game
+
+    def classes(self) -> list[_Class]:
+        return [*map(self._room, self._game.rooms), *map(self._world, self._game.worlds), self._client()]
+
+    def _room(self, room: RoomKind) -> _Class:
+        members = [_function("async def call", _calls(room.methods)), _inputs(room.methods)]
+        return _Class(room.class_name, "Room", members, room.shared)
+
+    def _world(self, world: World) -> _Class:
+        members = [
+            _function("async def call", _calls(world.methods)),
+            *_world_members(world, "client.Entity"),
+        ]
+        return _Class(world.class_name, "World", members, world.own)
+
+    def _client(self) -> _Class:
+        game = self._game
+        states = [
+            _named("name", name, f"client.SharedState[{record}]") for name, record in game.states.items()
+        ]
+        joins = [_join(room, room.class_name) for room in game.rooms]
+        members = [
+            _function("def game_state", states),
+            _function("async def call", _calls(game.methods)),
+            _function("async def join", [*joins, _other_join("client.Room[Any]")]),
+            _function("async def world", [_world_join(world, world.class_name) for world in game.worlds]),
+        ]
+        return _Class("Client", "Client", members, game.shared)
 
 
-def _world(world: World) -> str:
+class _SyncApi:
+    """Describes `SyncClient`, its rooms and its worlds. The game's own types keep their names."""
+
+    def __init__(self, game: Game) -> None:
+        self._game = game
+        async_names = ["Client"]
+        async_names += [room.class_name for room in game.rooms]
+        async_names += [world.class_name for world in game.worlds]
+        taken = {*game.records, *game.enums, *async_names}
+        self._names: dict[str, str] = {}
+        for name in async_names:
+            self._names[name] = unique_name(f"Sync{name}", taken)
+            taken.add(self._names[name])
+
+    def classes(self) -> list[_Class]:
+        return [*map(self._room, self._game.rooms), *map(self._world, self._game.worlds), self._client()]
+
+    def _room(self, room: RoomKind) -> _Class:
+        members = [
+            _property("shared", room.shared),
+            *self._request("call", _calls([*room.methods, *BUILTIN_ROOM_METHODS])),
+            _inputs(room.methods),
+        ]
+        return _Class(self._names[room.class_name], "SyncRoom", members)
+
+    def _world(self, world: World) -> _Class:
+        members = [
+            _property("me", f"_Snapshot[{world.own}]"),
+            *self._request("call", _calls(world.methods)),
+            *_world_members(world, "_Snapshot"),
+        ]
+        return _Class(self._names[world.class_name], "SyncWorld", members)
+
+    def _client(self) -> _Class:
+        game = self._game
+        states = [_named("name", name, record) for name, record in game.states.items()]
+        joins = [_join(room, self._names[room.class_name]) for room in game.rooms]
+        worlds = [_world_join(world, self._names[world.class_name]) for world in game.worlds]
+        members = [
+            _property("shared", game.shared),
+            _function("def game_state", states),
+            *self._request("call", _calls(game.methods)),
+            *self._request("join", [*joins, _other_join("client.SyncRoom")]),
+            *self._request("world", worlds),
+        ]
+        return _Class(self._names["Client"], "SyncClient", members)
+
+    def _request(self, name: str, overloads: list[_Overload]) -> list[str]:
+        """Return a blocking method, and its form for game loops."""
+        started = [replace(each, result=f"client.Pending[{each.result}]") for each in overloads]
+        return [_function(f"def {name}", overloads), _function(f"def start_{name}", started)]
+
+
+def _world_members(world: World, entity_class: str) -> list[str]:
+    """Return the members of a world that do not wait for a reply."""
     kinds = [
-        f"def of_kind(self, kind: Literal[{json.dumps(kind)}], /) -> list[client.Entity[{record}]]: ..."
-        for kind, record in world.entities.items()
+        _named("kind", kind, f"list[{entity_class}[{record}]]") for kind, record in world.entities.items()
     ]
-    parts = [_overloads("of_kind", "kind", kinds), _calls(world.methods), _inputs(world.methods)]
+    members = [_function("def of_kind", kinds), _inputs(world.methods)]
     if world.state:
-        parts.append(_indented(f"@property\ndef state(self) -> {world.state}: ..."))
-    return f"class {world.class_name}(client.World[{world.own}]):\n" + "\n\n".join(filter(None, parts))
+        members.append(_property("state", world.state))
+    return members
 
 
 def _inputs(methods: Iterable[Method]) -> str:
-    inputs = [_signature("input", "method", each.name, each, "int") for each in methods if each.is_input]
-    return _overloads("input", "method", inputs)
+    calls = _calls(method for method in methods if method.is_input)
+    return _function("def input", [replace(call, result="int") for call in calls])
 
 
-def _client(game: Game) -> str:
-    joins = [
-        _signature("join", "room", room.name, room.join, room.class_name, "history: int = 0")
-        for room in game.rooms
+def _calls(methods: Iterable[Method]) -> list[_Overload]:
+    return [_Overload(_parameters("method", each.name, each, "/"), _type(each.result)) for each in methods]
+
+
+def _join(room: RoomKind, result: str) -> _Overload:
+    return _Overload(_parameters("room", room.name, room.join, "*", "history: int = 0"), result)
+
+
+def _other_join(result: str) -> _Overload:
+    return _Overload(["self", "room: str", "*", "history: int = 0"], result)
+
+
+def _world_join(world: World, result: str) -> _Overload:
+    return _named("name", world.name, result, "*", "chunks: bool = True")
+
+
+def _named(parameter: str, name: str, result: str, *options: str) -> _Overload:
+    return _Overload(["self", f"{parameter}: Literal[{json.dumps(name)}]", "/", *options], result)
+
+
+def _parameters(first: str, name: str, method: Method, *options: str) -> list[str]:
+    """Return the literal `name`, then the library's markers and options, and then the method's arguments."""
+    taken = {member.name for member in method.arguments}
+    parameters = [
+        unique_name("self", taken),
+        f"{unique_name(first, taken)}: Literal[{json.dumps(name)}]",
+        *options,
     ]
-    joins.append("async def join(self, room: str, *, history: int = 0) -> client.Room[Any]: ...")
-    worlds = [
-        f"async def world(self, name: Literal[{json.dumps(world.name)}], /, *, chunks: bool = True)"
-        f" -> {world.class_name}: ..."
-        for world in game.worlds
-    ]
-    states = [
-        f"def game_state(self, name: Literal[{json.dumps(name)}], /) -> client.SharedState[{record}]: ..."
-        for name, record in game.states.items()
-    ]
-    parts = [
-        _overloads("game_state", "name", states),
-        _calls(game.methods),
-        _overloads("join", "room", joins),
-        _overloads("world", "name", worlds),
-    ]
-    return f"class Client(client.Client[{game.shared}]):\n" + "\n\n".join(filter(None, parts))
-
-
-def _calls(methods: Iterable[Method]) -> str:
-    calls = [_signature("call", "method", method.name, method, _type(method.result)) for method in methods]
-    return _overloads("call", "method", calls)
-
-
-def _signature(
-    function: str, first: str, name: str, method: Method, result: str, *extra_keywords: str
-) -> str:
-    """Return the signature of an overload whose first argument is the literal `name`."""
-    named = [
+    keywords = [
         f"{member.name}: {_type(member.type)}{' = ...' if member.is_optional else ''}"
         for member in method.arguments
         if _is_identifier(member.name)
     ]
-    taken = {member.name for member in method.arguments}
-    keywords = [*extra_keywords, *named]
-    rest = ["**fields: Any"] if method.accepts_more else []
-    positional_marker = ["/"] if function != "join" else []
-    parameters = [
-        unique_name("self", taken),
-        f"{unique_name(first, taken)}: Literal[{json.dumps(name)}]",
-        *positional_marker,
-        *(["*"] if keywords else []),
-        *keywords,
-        *rest,
-    ]
-    return f"{_define(function)}({', '.join(parameters)}) -> {result}: ..."
+    if keywords and "*" not in options:
+        parameters.append("*")
+    parameters += keywords
+    if method.accepts_more:
+        parameters.append("**fields: Any")
+    return parameters
 
 
-def _overloads(function: str, first: str, signatures: list[str]) -> str:
-    """Return the definition of a function with these overloads."""
-    if len(signatures) > 1:
-        mark = "/, " if function != "join" else ""
-        implementation = f"{_define(function)}(self, {first}: str, {mark}**fields: Any) -> Any: ..."
-        signatures = [*(f"@overload\n{signature}" for signature in signatures), implementation]
-    return "\n".join(map(_indented, signatures))
+def _function(head: str, overloads: list[_Overload]) -> str:
+    """Return the definition of a method, or an empty string if it has no overloads."""
+    lines = [f"{head}({', '.join(each.parameters)}) -> {each.result}: ..." for each in overloads]
+    if len(lines) > 1:
+        lines = [f"@overload\n{line}" for line in lines]
+        lines.append(f"{head}(*arguments: Any, **fields: Any) -> Any: ...")
+    return "\n".join(lines)
 
 
-def _define(function: str) -> str:
-    """The start of a function's definition. Only some have a reply to await."""
-    return f"def {function}" if function in ("input", "of_kind", "game_state") else f"async def {function}"
+def _property(name: str, result: str) -> str:
+    return f"@property\ndef {name}(self) -> {result}: ..."
+
+
+def _class(typed: _Class) -> str:
+    base = f"{typed.base}[{typed.argument}]" if typed.argument else typed.base
+    body = "\n\n".join(filter(None, typed.members)) or "pass"
+    return f"class {typed.name}(client.{base}):\n{_indented(body)}"
 
 
 def _indented(text: str) -> str:
