@@ -58,6 +58,13 @@ namespace UnityEngine
     {
         public float x, y, z;
 
+        public Vector3(float x, float y, float z = 0)
+        {
+            this.x = x;
+            this.y = y;
+            this.z = z;
+        }
+
         public static implicit operator Vector2(Vector3 from) => new Vector2(from.x, from.y);
     }
 
