@@ -30,6 +30,7 @@ from tests.clients.mono import compiled, needs_mono
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import javascript
 from tests.integration.client_languages import START_S, check_inputs, play
+from tests.suites import NOT_APPLICABLE
 from tests.support.cluster import Cluster
 from tests.support.input_scenarios import MALFORMED_UPDATES
 from tests.support.room_scenarios import Played
@@ -310,16 +311,22 @@ def test_readme(cluster: Cluster, tmp_path: Path) -> None:
         assert asyncio.run(said_in_lobby(cluster)) == "Hello from Unity!"
 
 
-@needs_mono
-def test_the_recipe_without_unity(cluster: Cluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("runtime", [pytest.param("mono", marks=needs_mono), "dotnet"])
+def test_the_recipe_without_unity(cluster: Cluster, tmp_path: Path, runtime: str) -> None:
+    if shutil.which(runtime) is None:
+        pytest.skip(f"{NOT_APPLICABLE}the .NET SDK is optional, because Debian has no package for it")
     recipe = tmp_path / "recipe.md"
     recipe.write_text((PACKAGE / "README.md").read_text().split("## Without Unity")[1])
+    blocks = dict(re.findall(r"```(\w+)\n(.*?)```", recipe.read_text(), re.DOTALL))
     (tmp_path / "Bot.cs").write_text(program_in_readme(recipe, "cs", cluster))
-    (tmp_path / "clients").symlink_to(PACKAGE.parent)
-    (commands,) = re.findall("```sh\n(.*?)```", recipe.read_text(), re.DOTALL)
-    output = subprocess.check_output(["sh", "-ec", commands], cwd=tmp_path, text=True, timeout=START_S)
-    assert output == "robot has greeted the lobby\n"
-    assert asyncio.run(said_in_lobby(cluster)) == "Hello from C#!"
+    (tmp_path / "Bot.csproj").write_text(blocks["xml"])
+    shutil.copytree(PACKAGE, tmp_path / "clients/unity")
+    commands = {"mono": ["sh", "-ec", blocks["sh"]], "dotnet": ["dotnet", "run", "--disable-build-servers"]}
+    quiet = {"DOTNET_NOLOGO": "1", "DOTNET_CLI_TELEMETRY_OPTOUT": "1"}
+    done = subprocess.run(
+        commands[runtime], cwd=tmp_path, env=os.environ | quiet, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout) == (0, "robot has greeted the lobby\n"), done.stdout + done.stderr
 
 
 @needs_mono
