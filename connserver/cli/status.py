@@ -34,6 +34,7 @@ from connserver.cluster.admin_api.status import (
     WaitStatus,
     describe_operation,
 )
+from connserver.cluster.outage import GAME_DOWN, find_outage
 from connserver.cluster.states import BACKUP, CERTIFICATES, LAST_LINE, NOTIFIER
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.task_file import describe_failure
@@ -125,12 +126,13 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
     holder = f" on {storage.node}" if storage.node else ""
     failure = describe_failure(cluster.config.local.state_dir / cluster.config.cluster.name)
     return Group(
+        *_outage_lines(status),
         words(f"cluster {status.cluster}", style="bold"),
         words(
             f"storage {storage.state}{holder}, {storage.lag_ops} operations not archived yet{storage_error}"
         ),
         *map(words, _backup_lines(status)),
-        *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
+        *_alert_lines(status),
         *map(_operation_line, status.operations),
         *(_wait_line(group.id, wait) for group in status.groups for wait in group.waits),
         *([words(as_typed(f"last on this machine: {failure}"), style="yellow")] if failure else []),
@@ -147,12 +149,29 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
     )
 
 
+def _outage_lines(status: Status) -> Iterator[RenderableType]:
+    if outage := find_outage(status):
+        yield words(as_typed(str(outage)), style=ALERT_STYLES["critical"])
+        yield words()
+
+
+def _alert_lines(status: Status) -> Iterator[RenderableType]:
+    if not status.alerts:
+        yield words("no alerts", style="green")
+    for alert in status.alerts:
+        if alert.name != GAME_DOWN:  # the first line has its text
+            yield _alert_line(alert)
+
+
 def _backup_lines(status: Status) -> Iterator[str]:
+    job_states = {process.state for process in status.processes if process.role == BACKUP}
     if status.last_backup:
         age_s = time.time() - datetime.fromisoformat(status.last_backup).timestamp()
         yield f"last full backup {_age(age_s)} ago, at {status.last_backup}"
-    elif any(process.role == BACKUP for process in status.processes):
+    elif "ready" in job_states:
         yield "no backup yet"
+    elif job_states:
+        yield as_typed("the backup job is not running; `cs-cluster backup list` shows the existing backups")
     if ages := status.backups:
         offsite = _data_age(ages.offsite_age_s) if ages.has_remote else "none (copy_to is not set)"
         yield f"newest data in backups: local {_data_age(ages.local_age_s)}, off-site {offsite}"

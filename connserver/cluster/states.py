@@ -75,6 +75,7 @@ is unreachable or unusable. `foreign`: it belongs to another cluster.
 
 SeverityName: TypeAlias = Extensible[Literal["warning", "critical"]]
 CriticalAlertName = Literal[
+    "game-down",
     "node-dead",
     "node-isolated",
     "node-failed",

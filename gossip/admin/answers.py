@@ -14,14 +14,15 @@ from connserver.cluster.admin_api.plugins import ListPlugins
 from connserver.cluster.admin_api.status import Alert as AlertStatus
 from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusSummary, ListRoutes, Status
 from connserver.cluster.messages import AlertRecord, OperationRecord, Routes
+from connserver.cluster.outage import GAME_DOWN, find_outage
 from connserver.cluster.states import LIVING
 from gossip.admin import status
 from gossip.admin.last_copies import checkpoint_alerts, last_copy_alerts
 from gossip.alerts.detection import cluster_alerts
-from gossip.alerts.registry import ActiveAlerts, Alert
+from gossip.alerts.registry import CRITICAL, ActiveAlerts, Alert
 from gossip.membership.cluster_state import ClusterState
+from gossip.routing.table import READY, table
 from gossip.routing.table import prepared as prepared_routes
-from gossip.routing.table import table
 
 CLOCK_STEP_MS = 1_000
 """Smaller steps of the wall clock are ignored, because new alert times require a new node record."""
@@ -88,7 +89,22 @@ class AdminAnswers:
         alerts = cluster_alerts(self.cluster, self.routes.entries)
         alerts += checkpoint_alerts(self.cluster)
         alerts += last_copy_alerts(self.cluster, self.routes.entries)
+        alerts += self._outage_alerts(alerts, now)
         self._cluster_alerts.update(alerts, now, self._operations() if alerts else ())
+
+    def _outage_alerts(self, causes: Sequence[Alert], now: float) -> list[Alert]:
+        if self.cluster.is_isolated:
+            return []  # the others may be serving, as `node-isolated` says
+        critical = [
+            AlertRecord(0, CRITICAL, alert.text, alert.about, alert.name)
+            for alert in causes
+            if alert.severity == CRITICAL
+        ]
+        if not critical and all(entry.state == READY for entry in self.routes.entries):
+            return []  # spares a healthy cluster the cost of a status
+        current = status.status(self.cluster, self.routes.entries, critical, (), self._wall(now) / 1000)
+        outage = find_outage(current)
+        return [Alert(GAME_DOWN, "cluster", str(outage))] if outage else []
 
     def alerts(self, now: float) -> list[AlertStatus]:
         """Return the current alerts, as `status` shows them."""

@@ -34,6 +34,7 @@ from connserver.cluster.messages import (
     Routes,
     WorkerRecord,
 )
+from connserver.cluster.outage import GAME_DOWN
 from connserver.cluster.states import BACKUP, CHECKING, LIVING, LOADED, ArchiveStateName, StorageStateName
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
@@ -139,7 +140,7 @@ def plugins(cluster: ClusterState, routes: Sequence[RouteEntry]) -> ClusterPlugi
 def merged_alerts(alerts: Iterable[AlertRecord]) -> list[Alert]:
     """Merge the alerts that several nodes have raised, keeping the earliest time of each.
 
-    Critical alerts come first, then older ones, and causes come before their effects.
+    An outage comes first, then critical alerts, then older ones, and causes come before their effects.
     """
     earliest: dict[tuple[str, str], AlertRecord] = {}
     for alert in alerts:
@@ -158,9 +159,15 @@ def merged_alerts(alerts: Iterable[AlertRecord]) -> list[Alert]:
     ]
 
 
-def _rank(alert: AlertRecord) -> tuple[bool, int, bool, str]:
+def _rank(alert: AlertRecord) -> tuple[bool, bool, int, bool, str]:
     is_effect = alert.about.startswith("group:")  # its cause is a node, a process or the placement
-    return alert.severity != "critical", alert.since_ms // 1000, is_effect, alert.about
+    return (
+        alert.name != GAME_DOWN,
+        alert.severity != "critical",
+        alert.since_ms // 1000,
+        is_effect,
+        alert.about,
+    )
 
 
 def timestamp(unix_ms: int) -> str:

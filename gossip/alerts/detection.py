@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
+from connserver.cluster.outage import with_detail
 from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.cluster.states import (
     BACKUP,
@@ -63,8 +64,10 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
             alerts.append(Alert("group-unserved", f"group:{entry.group}", text))
         elif entry.state == STARTING:
             limit_s = AFTER_S["group-starting"]
-            text = f"Group {entry.group} has been starting for more than {limit_s:g} s: {entry.reason}."
-            alerts.append(Alert("group-starting", f"group:{entry.group}", text))
+            text = (
+                f"Group {entry.group} has been starting for more than {limit_s:g} s. See `cs-cluster status`."
+            )
+            alerts.append(Alert("group-starting", f"group:{entry.group}", with_detail(text, entry.reason)))
         elif entry.moving_to:
             text = (
                 f"Group {entry.group} has been moving from {' '.join(entry.replicas)} to "
@@ -181,7 +184,11 @@ def _processes(cluster: ClusterState) -> Iterable[Alert]:
     for row in cluster.processes:
         if row.state == "failed" or row.reason_code == OUT_OF_MEMORY:
             reason = row.reason or "it crashed repeatedly"
-            text = f"Process {row.name} on {row.node} is down: {reason}. See `cs-cluster logs`."
+            text = f"Process {row.name} on {row.node} is down"
+            if row.reason_code == OUT_OF_MEMORY:  # this reason has the remedy
+                text = f"{text}: {reason}. See `cs-cluster logs`."
+            else:
+                text = with_detail(f"{text}. See `cs-cluster logs`.", reason)
             yield Alert("process-down", f"process:{row.name}", text)
         elif row.role == "supervisor" and row.reason:
             text = f"Node {row.node} is losing log lines: {row.reason}."
@@ -196,10 +203,12 @@ def _sql_views(cluster: ClusterState) -> Iterable[Alert]:
     if states and not any(state.startswith(CURRENT) for state in states):
         errors = (state.removeprefix(FAILING) for state in states if state.startswith(FAILING))
         text = (
-            f"The SQL views are stale: {next(errors, 'no refresh has finished for a minute')}. See the sql "
-            "processes in `cs-cluster status`, and `cs-cluster logs --process sql`."
+            "The SQL views are stale. See the sql processes in `cs-cluster status`, and `cs-cluster logs "
+            "--process sql`."
         )
-        yield Alert("sql-stale", "sql", text)
+        yield Alert(
+            "sql-stale", "sql", with_detail(text, next(errors, "no refresh has finished for a minute"))
+        )
 
 
 def _workers(cluster: ClusterState) -> Iterable[tuple[str, WorkerRecord]]:
@@ -389,9 +398,11 @@ def _storage(cluster: ClusterState) -> Iterable[Alert]:
             text = f"{error[:1].upper()}{error[1:]}. A backup of PostgreSQL would restore that point in time."
             yield Alert(name, "storage", text)
             continue
-        what = f"PostgreSQL is {state} for groups {which}" + (f": {error}" if error else "")
+        remedy = "Check its server, disk and network"
+        if cluster.archive.node:
+            remedy = f"Check {cluster.archive.node}, which runs it"
         text = (
-            f"{what.rstrip('?')}. The write-ahead log keeps their changes until PostgreSQL catches up; "
-            "while it is full, writes are refused."
+            f"PostgreSQL is {state} for groups {which}. {remedy}, before the write-ahead log is full and "
+            "writes are refused."
         )
-        yield Alert(name, "storage", text)
+        yield Alert(name, "storage", with_detail(text, error))

@@ -25,6 +25,7 @@ SEVERITIES: Final[dict[AlertName, SeverityName]] = {
 """All alerts by name. docs/reference/alerts.md says what to do about each."""
 
 AFTER_S: Final[dict[AlertName, float]] = {
+    "game-down": 10.0,
     "archive-incomplete": 3.0,
     "archive-failover": 20.0,
     "checkpoint-failed": 30.0,  # the second attempt can use the space of the previous checkpoint

@@ -22,8 +22,9 @@ from connserver.admin.backup.retention import HOUR_S
 from connserver.admin.copies import is_copy
 from connserver.admin.host.checks.stored_state import stored_cluster_id
 from connserver.cluster.backup_progress import BackupProgress
+from connserver.cluster.outage import with_detail
 from connserver.cluster.states import BACKUP_NOT_TAKEN, CHECKING
-from connserver.errors import ConnServerError
+from connserver.errors import ConnServerError, StorageError
 from connserver.runtime.periodic_job import run_periodically
 from connserver.runtime.process import ProcessOptions, run_spawned
 from connserver.storage.increment_file import Position
@@ -201,9 +202,12 @@ class Backups:
         return ""
 
     def _failure(self, summary: str, reason: Exception | str) -> str:
+        advice = "It is retried automatically"
         if isinstance(reason, OSError):
-            reason = f"{reason}; check that the cluster's account can write to {self._directory.path}"
-        return f"{summary}: {str(reason).rstrip('.')}. It is retried automatically."
+            advice = f"Check that the cluster's account can write to {self._directory.path}. {advice}"
+        elif isinstance(reason, StorageError):
+            advice = f"Check PostgreSQL with `cs-cluster status`. {advice}"
+        return with_detail(f"{summary}. {advice}.", str(reason))
 
 
 class BackupJob:

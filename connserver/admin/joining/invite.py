@@ -18,6 +18,7 @@ from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.feature_levels import FeatureLevel, refuse_unfinished
+from connserver.cluster.outage import refuse_needed_node
 from connserver.config import Endpoint, is_one_machine, node_ports, ranges
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
@@ -98,6 +99,7 @@ def _checked_nodes(admin: Admin, replaces: str, callbacks: Callbacks) -> NodeLis
         raise ClusterError(f"there is no node {replaces}; the nodes are {', '.join(names)}")
     if replaces in nodes.local_nodes:
         raise ClusterError(f"{replaces} runs on this machine: run this command on another one")
+    refuse_needed_node(nodes.status, replaces)
     try:
         Bundle(nodes.file)
     except OSError as error:

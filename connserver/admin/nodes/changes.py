@@ -22,6 +22,7 @@ from connserver.admin.roles import OPERATOR
 from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.status import OperationStatus, Status
 from connserver.cluster.feature_levels import refuse_unfinished
+from connserver.cluster.outage import refuse_needed_node
 from connserver.cluster.release import release
 from connserver.config import Endpoint, NodeConfig, node_ports, ranges
 from connserver.config.new_node import new_node
@@ -176,6 +177,8 @@ class _NodeChange:
             raise ClusterError(f"there is no node {name}; the nodes are {', '.join(self._active)}")
         if self._list.local_nodes == [name] and len(self._nodes) > 1:
             raise ClusterError(f"{name} runs on this machine: run this command on another one")
+        if name in self._active:
+            refuse_needed_node(self._status, name)
         refuse_previous_release(self._status)
         self._removed = name
         if name in self._active and self._needs_draining():

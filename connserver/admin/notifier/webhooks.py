@@ -32,8 +32,8 @@ MIN_LINE_BYTES: Final = 28
 """Room for the name of an alert, which a long first line leaves to each other line."""
 FIRST_LINE_BYTES: Final = 600
 """The first line gets at least this much, unless the others would lose their names."""
-FIRST_ALERT: Final[AlertName] = "archive-incomplete"
-"""It warns against repairs that the other alerts suggest."""
+FIRST_ALERTS: Final[tuple[AlertName, ...]] = ("game-down", "archive-incomplete")
+"""They warn against repairs that the other alerts suggest."""
 MAX_WORD_CHARS: Final = 40
 """A longer word is cut rather than dropped."""
 MAX_SUBJECTS: Final = 5
@@ -70,7 +70,7 @@ class Message(NamedTuple):
 def compose(cluster: str, changes: Sequence[Change]) -> Message:
     """Describe changes with a line for each name: critical alerts, then warnings, then resolved ones."""
     lines = []
-    for begun, ended, notice in sorted(changes, key=lambda change: change.notice.name != FIRST_ALERT):
+    for begun, ended, notice in sorted(changes, key=_position):
         if begun:
             subjects = _listed([alert.about for alert in begun])
             priority = URGENT if notice.severity == "critical" else NORMAL
@@ -79,6 +79,10 @@ def compose(cluster: str, changes: Sequence[Change]) -> Message:
             lines.append((QUIET, f"RESOLVED {notice.name} ({_listed(ended)})"))
     lines.sort(key=lambda line: -line[0])
     return Message(cluster, [text for _, text in lines], lines[0][0])
+
+
+def _position(change: Change) -> list[bool]:
+    return [change.notice.name != name for name in FIRST_ALERTS]
 
 
 def _listed(subjects: Sequence[str]) -> str:

@@ -31,6 +31,7 @@ from connserver.cluster.admin_api.recovery import (
 )
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.outage import find_outage
 from connserver.errors import ClusterError
 
 TAKEOVER_TIMEOUT_S: Final = 660.0
@@ -96,6 +97,8 @@ def recover(
 
     Nothing changes before `approve` has returned. An archive of another cluster is taken over first.
     """
+    if outage := find_outage(admin.call(GetStatus())):
+        warn(f"{outage.headline}: {outage.cause}.")
     survey = Survey(admin, warn)
     survey.refuse_isolated_node()
     owner = survey.foreign_owner(groups[0] if groups else 0)
@@ -109,7 +112,9 @@ def recover(
     )
     status = admin.call(GetStatus())
     can_lend = status.level >= FeatureLevel.CLUSTER_TIME
-    if not sources:  # an earlier run may have ended before it released the loans
+    if not sources:
+        _require_game(admin, warn)
+        # An earlier run may have ended before it released the loans.
         return _release_loans(admin, Recovered(groups=[]), warn) if can_lend else Recovered(groups=[])
     plan = RecoveryPlan(sources, owner, rewind, can_lend and not rewind.is_consistent)
     approve(plan)
@@ -121,6 +126,22 @@ def recover(
         admin.clock.sleep(ARCHIVE_CACHE_S)
     result = _begin_eras(admin, sources)
     return _release_loans(admin, result, warn) if can_lend and not rewind.rewinds else result
+
+
+def _require_game(admin: Admin, warn: Callable[[str], None]) -> None:
+    """Raise PartlyRecovered if the game stays down, although no group can get a new era."""
+    outage = find_outage(admin.call(GetStatus()))
+    if outage and outage.may_pass:
+        warn(f"Waiting up to {SERVING_TIMEOUT_S:g} s, because {outage.cause}.")
+        until(admin.clock, lambda: _has_started_or_failed(admin), SERVING_TIMEOUT_S)
+        outage = find_outage(admin.call(GetStatus()))
+    if outage:
+        raise PartlyRecovered(Recovered(groups=[]), [str(outage), "Nothing was changed"])
+
+
+def _has_started_or_failed(admin: Admin) -> bool:
+    outage = find_outage(admin.call(GetStatus()))
+    return outage is None or not outage.may_pass
 
 
 def _choose_state(

@@ -206,3 +206,15 @@ def test_sql_views_that_no_process_refreshes_are_stale(mesh: Mesh, monkeypatch: 
     assert report("standby", "standby") == [("sql-stale", "sql")]
     assert report("standby", "not updating: the disk is full") and "the disk is full" in mesh.alerts("n1")[0]
     assert report("not updating: no route", "schema world") == []
+
+
+def test_groups_that_do_not_start_are_one_critical_alert_before_all_others(monkeypatch) -> None:
+    monkeypatch.setitem(AFTER_S, "game-down", 4.0)
+    mesh = Mesh()
+    mesh.start()
+    mesh.run(1.0)
+    assert names(mesh) == []
+    mesh.kill("n3")
+    mesh.run(5.0)
+    assert names(mesh) == [("game-down", "cluster"), ("node-dead", "node:n3")]
+    assert mesh.result("n1", "status")["alerts"][0]["severity"] == "critical"

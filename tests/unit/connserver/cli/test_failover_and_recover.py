@@ -304,8 +304,18 @@ class TestRecover:
         error = run("recover", "0", "--yes").exception
         assert isinstance(error, ClusterError) and "nothing to recover" in str(error)
         result = run("recover", "--all", "--yes")
-        assert result.exit_code == 0 and "group 1 is not changed" in result.output
-        assert "no group needs a new era" in result.output
+        assert "group 1 is not changed" in result.output
+        lost.move(1, "n1")
+        result = run("recover", "--all", "--yes")
+        assert result.exit_code == 0 and "no group needs a new era" in result.output
+
+    @pytest.mark.parametrize("state", ["starting", "unavailable"])
+    def test_it_fails_if_the_game_stays_down(self, cluster: FakeCluster, state: str) -> None:
+        cluster.routes[1]["state"] = state
+        result = run("recover", "--all", "--yes")
+        assert result.output.startswith("The game is down for some players: ")
+        assert "cs-cluster logs" in str(result.exception)
+        assert "no group needs a new era" not in result.output
 
     def test_nodes_that_are_dead_or_do_not_answer_are_ignored(self, lost: FakeCluster) -> None:
         lost.states["n1"] = "dead"

@@ -152,3 +152,10 @@ def test_the_age_of_the_newest_saved_data_is_shown(print_status: PrintStatus, is
     lines = print_status(backups=ages)
     assert "newest data in backups: local 4 seconds old, off-site 10 minutes old" in lines
     assert any("copy_mode" in line for line in lines) != is_continuous
+
+
+def test_an_outage_comes_first_and_does_not_deny_the_backups(print_status: PrintStatus) -> None:
+    lost = group_status(0, state="unavailable", needs_recovery=True)
+    lines = print_status(groups=[lost], processes=[process_status("backup", role="backup", state="starting")])
+    assert lines[0].startswith("The game is down: group 0 has lost its logs. Run ")
+    assert "no backup yet" not in lines

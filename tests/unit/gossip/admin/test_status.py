@@ -190,7 +190,8 @@ def test_the_worst_storage_is_shown_with_its_reason(mesh: Mesh) -> None:
         "is_current": True,
     }
     texts = [row["text"] for row in status["alerts"]]
-    assert any("PostgreSQL is down for groups 0: connection refused" in text for text in texts)
+    assert texts[0].startswith("PostgreSQL is down for groups 0. Check its server")
+    assert texts[0].endswith("Details: connection refused.")
     assert status["alerts"][0]["severity"] == "critical"
 
 

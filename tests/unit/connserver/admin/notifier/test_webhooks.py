@@ -152,3 +152,12 @@ def test_the_command_needs_no_cluster(config, webhook):
     assert json.loads(result.stdout) == {"webhook": "ntfy", "heartbeat": True}
     assert (webhook.headlines, webhook.heartbeats) == (["TEST"], 1)
     assert not config.local.state_dir.exists()
+
+
+def test_an_outage_comes_before_all_other_alerts():
+    changes = [
+        Change([Alert("", "critical", "", "cluster", name)], [], Notice(name, 1, "critical", ["cluster"]))
+        for name in ("node-dead", "archive-incomplete", "game-down")
+    ]
+    names = [line.split()[1] for line in compose("demo", changes).lines]
+    assert names == ["game-down", "archive-incomplete", "node-dead"]
