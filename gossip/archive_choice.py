@@ -17,31 +17,30 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
 from msgspec import Struct, field
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import ArchiveReplacement, RouteEntry
 from connserver.cluster.states import LIVING, STORAGE
 from connserver.errors import DatabaseUnreachable
 from connserver.protocol.records import replace
-from connserver.storage.replacement import FIRST_GENERATION
+from connserver.storage.replacement import FIRST_GENERATION, HISTORY_WAIT_S
 from gossip.admin.status import group_status
+from gossip.alerts.history import history_alerts
 from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY
 
 SILENCE_S = 60.0
 STOPPED_S = 300.0
-"""The wait for a holder that has shut down gracefully, so that a slow reboot does not cost the history."""
+"""The wait for a holder that has shut down gracefully, so that a slow reboot does not move the history."""
 REMOVED_S: Final = 5.0
 """The wait for a holder that the operator has given up. A restarted node needs it to receive all reports."""
 DISK_ERRORS: Final = re.compile(r"SQLSTATE (53100|58030|XX001|XX002)")
 """A full, failing or corrupted disk. Writes fail with these while the server still answers."""
-NOTICE_S: Final = 3_600
-"""How long an alert reports the loss of the history."""
 
 
 class StartupArchive(Struct, frozen=True):
@@ -94,7 +93,9 @@ class ArchiveChoice:
         accepted = [name for name, each in cluster.archive_proposals.items() if each == proposal]
         if proposal.node == cluster.node and cluster.is_majority(accepted):
             source = self.current.rank if cluster.reaches(cluster.node, self.current) else None
-            self.adopt(replace(proposal, since=self._wall_ms() // 1000, source=source))
+            since = self._wall_ms() // 1000
+            former_holders = self._former_holders(cluster, since)
+            self.adopt(replace(proposal, since=since, source=source, former_holders=former_holders))
 
     def alerts(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:
         """Report a pending or recent failover, on the first live node."""
@@ -105,25 +106,25 @@ class ArchiveChoice:
             text = f"Another machine takes over {self._patience_s(cluster):g} seconds after the failure"
             if obstacle := self._obstacle(cluster, routes):
                 text = f"No other machine can take over while {obstacle}"
-            loss = " The change history stays behind." if self._started.has_history else ""
-            text = f"The embedded PostgreSQL of {current.node} is not working. {text}.{loss}"
+            text = f"The embedded PostgreSQL of {current.node} is not working. {text}."
             yield Alert("archive-failover", "storage", text)
-        is_refilled = current.generation > FIRST_GENERATION and current.source is None
-        if (
-            is_refilled
-            and self._started.has_history
-            and abs(self._wall_ms() / 1000 - current.since) < NOTICE_S
-        ):
-            text = (
-                f"The archive has failed over to {current.node} without the change "
-                f"history. Changes before {datetime.fromtimestamp(current.since, UTC):%Y-%m-%d %H:%M} UTC "
-                "can no longer be undone. If the former machine returns, it sets its database aside."
-            )
-            yield Alert("history-left-behind", "storage", text)
+        if self._started.has_history:
+            yield from history_alerts(cluster, current, self._wall_ms() / 1000)
 
     @property
     def _fails_over(self) -> bool:
         return self._started.fails_over and not self.current.dsn
+
+    def _former_holders(self, cluster: ClusterState, unix_time: int) -> tuple[str, ...]:
+        """The nodes whose history the next database should await."""
+        if cluster.level < FeatureLevel.RESTORES:
+            return ()  # the erasures of release 0.7.0 would not wait for it
+        if not self.current.node or not self._started.has_history:
+            return ()
+        nodes = {self.current.node}
+        if unix_time < self.current.since + HISTORY_WAIT_S:  # the current database may itself be waiting
+            nodes.update(self.current.former_holders)
+        return tuple(sorted(nodes))
 
     def _last_generation(self, cluster: ClusterState) -> int:
         known = [each for row in cluster.records.values() for each in (row.archive, row.archive_proposal)]

@@ -46,6 +46,16 @@ def live_nodes(status: Status) -> list[str]:
     return [node.name for node in status.nodes if node.state in LIVING]
 
 
+def history_warning(status: Status, node: str) -> str:
+    """Return a warning if removing this node may give up change history, or else ""."""
+    if not node or node in live_nodes(status):
+        return ""
+    is_awaited = status.database is not None and status.database.is_history_awaited
+    if not is_awaited and node != status.storage.node:
+        return ""
+    return f"Any change history that only {node} has is lost to `undo`. To keep it, start {node} first."
+
+
 def format_view(view: int) -> str:
     """Format a view number. The number of reconfigurations precedes it, if there were any."""
     reconfigurations, number = view >> 32, view & 0xFFFFFFFF

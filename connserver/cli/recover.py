@@ -12,6 +12,8 @@ from connserver.admin.recovery.recover import PartlyRecovered, Recovered, Recove
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.outage import find_outage
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
 
@@ -76,6 +78,8 @@ def recover_command(
         confirm(_question(plan), yes=yes)
 
     with admin(context) as cluster:
+        if not as_json and (outage := find_outage(cluster.call(GetStatus()))):
+            echo(f"{outage.headline}: {outage.cause}.", err=True)
         try:
             result = recover(
                 cluster, groups, node, from_archive, newest, approve=approve, warn=partial(echo, err=True)

@@ -45,6 +45,10 @@ class DatabaseUsage(Struct, frozen=True, kw_only=True):
     is_history_short: bool
     history_reader: str = ""
     """The PostgreSQL process that keeps the history from being trimmed to its limit, or ""."""
+    history_since: float | None = None
+    """The Unix time of the history's last gap, 0 without one, or None if unknown."""
+    is_history_awaited: bool = False
+    """Whether a former holder of the archive may still supply the changes before that."""
 
 
 class HostUsage(Struct, frozen=True):

@@ -1,6 +1,6 @@
 """Tracks which generation of the archive a machine's embedded database is, and sets a replaced one aside.
 
-Invariant: a database is never deleted, because it may have the only copy of the change history.
+Invariant: a database is deleted only by an operator, because it may have the only copy of the history.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from typing import Final
 from connserver import system
 from connserver.errors import StorageError
 from connserver.storage.embedded import DATA_FOLDER
+from connserver.storage.history_files import MARKER
 from connserver.storage.replacement import FIRST_GENERATION
 from connserver.util.files import make_directory, replace_file
 
 FILE: Final = "generation"
 SET_ASIDE_PREFIX: Final = "replaced-"
+SETTLED_FILE: Final = "settled"
 
 
 def stored_generation(storage: Path) -> int:
@@ -41,10 +43,12 @@ def set_aside(storage: Path, cluster: str) -> Path:
     """Move the stopped database into a new state directory, where `backup` can read it. Returns that."""
     names = (f"{SET_ASIDE_PREFIX}{datetime.now(UTC):%Y%m%d}-{number}" for number in count(1))
     state = next(storage / name for name in names if not (storage / name).exists())
-    target = state / cluster / storage.name
+    target = storage_in(state, cluster)
     for folder in (state, target.parent, target):
         make_directory(folder, 0o711)
         system.sync_directory(folder.parent)
+    if (storage / MARKER).exists():
+        system.replace(storage / MARKER, target / MARKER)
     system.replace(storage / DATA_FOLDER, target / DATA_FOLDER)
     system.sync_directory(target)
     system.sync_directory(storage)
@@ -54,3 +58,18 @@ def set_aside(storage: Path, cluster: str) -> Path:
 def set_aside_databases(storage: Path) -> list[Path]:
     """The results of `set_aside` that the operator has not deleted."""
     return sorted(storage.glob(f"{SET_ASIDE_PREFIX}*"))
+
+
+def storage_in(folder: Path, cluster: str) -> Path:
+    """The storage directory in a result of `set_aside`."""
+    return folder / cluster / folder.parent.name
+
+
+def mark_settled(folder: Path) -> None:
+    """Record that the history of a database was handed over or given up. Later erasures have missed it."""
+    replace_file(folder / SETTLED_FILE, "")
+
+
+def is_settled(folder: Path) -> bool:
+    """Whether the cluster has no more use for a result of `set_aside`."""
+    return (folder / SETTLED_FILE).exists()

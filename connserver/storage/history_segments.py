@@ -108,7 +108,7 @@ def find_reader(connection: BoundedConnection) -> str:
 def clear_history(connection: BoundedConnection) -> None:
     """Delete the whole history without reading it. Raises LockNotAvailable while it is in use."""
     with connection.transaction():
-        _lock_segments(connection)
+        lock_segments(connection)
         connection.execute("TRUNCATE history")
         connection.execute(MOVE_START, ("infinity",))
 
@@ -133,13 +133,13 @@ def _take_step(connection: BoundedConnection, budget: float, days: int, room: fl
         excess, newest = sum(each.size for each in segments) - budget, segments[-1]
         oldest = next((each for each in segments if each.age_days is not None), newest)
         if empty := next((each for each in segments if _is_obsolete(each, newest)), None):
-            _lock_segments(connection)
+            lock_segments(connection)
             if _measure(connection, empty.name).age_days is None:  # an archiver may have written since
                 _drop(connection, empty.name)
             return False
         if _is_complete(newest, budget, days):
-            _lock_segments(connection)
-            _create(connection, _number(newest.name) + 1)
+            lock_segments(connection)
+            create_segment(connection, _number(newest.name) + 1)
             return False
         if excess <= 0 or oldest == newest:
             return None
@@ -152,7 +152,8 @@ def _yield_to_readers(connection: BoundedConnection) -> None:
         raise LockNotAvailable(f"{reader} is using the change history, and must end first")
 
 
-def _lock_segments(connection: BoundedConnection) -> None:
+def lock_segments(connection: BoundedConnection) -> None:
+    """Let this transaction change the list of segments. Raises LockNotAvailable while it is in use."""
     _yield_to_readers(connection)
     connection.execute("LOCK TABLE ONLY history IN ACCESS EXCLUSIVE MODE")
 
@@ -188,7 +189,7 @@ def _give_up(connection: BoundedConnection, name: str, kept_bytes: float, part_b
     _yield_to_readers(connection)  # or every attempt would scan and copy the segment in vain
     end = _copy_newest(connection, name, kept_bytes, part_bytes) if kept_bytes > 0 else "infinity"
     ((last_lost,),) = connection.execute(f"SELECT max(at) FROM ONLY {name} WHERE at < %s", (end,))
-    _lock_segments(connection)
+    lock_segments(connection)
     connection.execute(f"DROP INDEX IF EXISTS {name}_dividing")
     _drop(connection, name)
     if last_lost is not None:
@@ -204,7 +205,7 @@ def _copy_newest(connection: BoundedConnection, name: str, size: float, part_byt
     start: datetime | str = "infinity"
     parts = connection.execute(READ_PARTS.format(name), (1 + int(min(part_bytes, size / 2)),))
     for first, last in parts.fetchall():
-        part = _create(connection, _number(segment_names(connection)[1]) - 1)
+        part = create_older_segment(connection)
         copy = f"INSERT INTO {part} SELECT * FROM ONLY {name} WHERE at >= %s AND at < %s"
         connection.execute(copy, (first, last + timedelta(seconds=1)))
         size -= _measure(connection, part).size
@@ -219,7 +220,12 @@ def _number(name: str) -> int:
     return int(name.partition("_")[2] or FIRST_NUMBER)
 
 
-def _create(connection: BoundedConnection, number: int) -> str:
+def create_older_segment(connection: BoundedConnection) -> str:
+    """Create a segment before all numbered ones, of which there must be one."""
+    return create_segment(connection, _number(segment_names(connection)[1]) - 1)
+
+
+def create_segment(connection: BoundedConnection, number: int) -> str:
     """Create a segment with the indexes that the migrations give `history`."""
     name = f"history_{number}"
     connection.execute(

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from connserver.errors import StorageError
 from connserver.protocol.ids import to_bigint
+from connserver.storage import awaited_history
 from connserver.storage.change_log import drop_change_log
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ranges import bigint_ranges
@@ -198,6 +199,7 @@ def drop_tables(connection: BoundedConnection) -> None:
     """Remove all tables of the archive with its SQL views, and no others."""
     ViewSchemas.of(connection).drop(connection)
     drop_change_log(connection)
+    connection.execute(awaited_history.DROP)
     tables = own_tables(connection)
     connection.execute(f"DROP TABLE {', '.join([*tables.values(), *later_segments(connection, tables)])}")
 

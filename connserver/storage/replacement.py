@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 FILE: Final = "archive.secret"
 FIRST_GENERATION: Final = 1
 """That of the embedded database with which a cluster started."""
+HISTORY_WAIT_S: Final = 24 * 3_600
+"""How long a new holder awaits the history of the former one. Erasures cannot finish meanwhile."""
 
 
 class _Stored(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
 from collections import Counter
 from contextlib import suppress
 from math import inf
@@ -23,7 +24,7 @@ from connserver.config.active_settings import active_config
 from connserver.errors import StorageError
 from connserver.limits import MIN_HISTORY_BYTES
 from connserver.runtime.free_space import MAX_RESERVED_BYTES, device_of, file_sizes, reserved_bytes
-from connserver.storage.replacement import external_dsn
+from connserver.storage.replacement import HISTORY_WAIT_S, external_dsn, stored_replacement
 from connserver.supervisor.growth import Growth
 from connserver.util.files import replace_file
 
@@ -73,7 +74,8 @@ class DiskWatch:
         # A host whose nodes write nothing may have outdated settings, and must not wake an idle server.
         is_active = before not in (None, self._wal_bytes)
         is_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S
-        if not (is_active or is_due or self._database is None):
+        is_changing = self._database is None or self._database.is_history_awaited
+        if not (is_active or is_due or is_changing):
             return None
         self._config, known = active_config(self._config), self._database
         storage = self._config.storage
@@ -93,6 +95,7 @@ class DiskWatch:
         return usage
 
     def _check_database(self, now: float, *, may_trim: bool) -> None:
+        from connserver.storage.awaited_history import read_groups
         from connserver.storage.change_log import limit_change_log
         from connserver.storage.connection import connect, storage_errors
         from connserver.storage.history_segments import BOUNDS, find_reader, read_segments
@@ -111,7 +114,10 @@ class DiskWatch:
             if may_trim and self._is_own(connection):
                 backup = self._config.backup
                 limit_change_log(connection, is_wanted=bool(backup.every_hours and backup.continuous))
-        reach = min(days, max(0.0, *(each.age_days or 0 for each in segments)))
+            is_awaited = self._await_history(connection, budget - history, now)
+            since = max(0.0, *(group.since for group in read_groups(connection)))
+        oldest_days = max(each.age_days or 0 for each in segments)
+        reach = max(0.0, min(days, oldest_days, (time.time() - since) / DAY_S))
         if is_trimmed:
             log.warning("history.trimmed", bytes=history, days=round(reach, 2))
             trends.trimmed_before, trends.trimmed_to = now - reach * DAY_S, budget
@@ -131,7 +137,25 @@ class DiskWatch:
             history_days_left=0.0 if is_short else days_left,
             is_history_short=is_short or trends.history.is_warning,
             history_reader=reader,
+            history_since=since if days else None,
+            is_history_awaited=is_awaited,
         )
+
+    def _await_history(self, connection: BoundedConnection, room: float, now: float) -> bool:
+        """Return whether the history of a former holder may still arrive, and tell it how much fits."""
+        from connserver.storage.awaited_history import give_up_wait, is_awaited, offer_room, read_groups
+
+        if not is_awaited(connection):
+            return False
+        archive = stored_replacement(self._config)
+        has_source = any(node.name in archive.former_holders for node in self._config.nodes)
+        is_in_time = now < archive.since + HISTORY_WAIT_S
+        has_gap = any(group.since > 0 for group in read_groups(connection))  # a young log has everything
+        if has_source and is_in_time and has_gap and self._config.storage.history_days:
+            offer_room(connection, room)
+            return True
+        give_up_wait(connection)
+        return False
 
     def _budget(self, history_bytes: int) -> tuple[float, float]:
         """Return the bytes that the history may have, and those that trimming it may use temporarily."""
@@ -202,5 +226,13 @@ class DiskWatch:
         )
 
 
-def _warning(database: DatabaseUsage | None) -> tuple[bool, str] | None:
-    return None if database is None else (database.is_history_short, database.history_reader)
+def _warning(database: DatabaseUsage | None) -> tuple[object, ...]:
+    """What alerts depend on, and is therefore reported at once."""
+    if database is None:
+        return ()
+    return (
+        database.is_history_short,
+        database.history_reader,
+        database.history_since,
+        database.is_history_awaited,
+    )

@@ -2,7 +2,7 @@
 
 The holder of the archive (`gossip.archive_choice`) runs the server, and every machine monitors it. The
 supervisor restarts this process when the holder changes. In a planned move, the former holder keeps serving
-its database until the new one has copied it.
+its database until the new one has copied it. After a failover, it hands over its history when it returns.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import shutil
 import socket
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from connserver import system, telemetry
@@ -36,7 +37,7 @@ from connserver.util.files import make_directory
 from connserver.util.resolver import RESOLVER
 
 INCOMING: Final = "incoming"
-"""The state directory of a copy in progress, which no other process can find."""
+"""The state directory of a database that is being prepared, which no other process can find."""
 COPY_ATTEMPTS: Final = 10
 """About half a minute, in which the former holder restarts its server."""
 MAX_FAILURES: Final = 6
@@ -77,7 +78,9 @@ class SharedStorageProcess(StorageProcess):
             log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
         if archive.node != node:
             await _until_first(
-                self._refresh(server, credentials), self._watch(server.dsn, archive.description)
+                self._refresh(server, credentials),
+                self._watch(server.dsn, archive.description),
+                self._return_history(server),
             )
             return
         await self._hold(server, credentials)
@@ -86,6 +89,7 @@ class SharedStorageProcess(StorageProcess):
             self._watch(server.dsn, archive.description, MAX_FAILURES),
             self._wait_for_exit(server),
             self._wait_for_damage(server),
+            self._return_history(server),
         )
         # The workers still have what the database has lost, but only until the cluster stops.
         log.error("storage.damaged")
@@ -94,6 +98,19 @@ class SharedStorageProcess(StorageProcess):
         self._lifeline.waiting(reason, DatabaseUnreachable.code)
         await self._pause(DAMAGED_PAUSE_S)
         raise StorageError(reason)
+
+    async def _return_history(self, server: EmbeddedPostgres) -> None:
+        """Hand over the history of replaced databases. Ends only with an exception."""
+        from connserver.supervisor.former_databases import FormerDatabases
+
+        await FormerDatabases(
+            server.state,
+            self._options.config.cluster.name,
+            server.dsn,
+            self._run_in_thread,
+            is_only_source=self._archive.former_holders == (self._options.node,),
+        ).settle()
+        await self._or_stopped(self._stopped.wait())
 
     async def _wait_for_damage(self, server: EmbeddedPostgres) -> None:
         """Return when any session, such as that of a backup, has read a page with a wrong checksum."""
@@ -117,6 +134,11 @@ class SharedStorageProcess(StorageProcess):
             begin_generation(server.state, self._archive.generation)
         if not server.has_data and self._archive.source is not None:
             await self._copy(server, self._archive.source)
+        shutil.rmtree(server.state / INCOMING, ignore_errors=True)  # what a failed attempt has left
+        if not server.has_data and self._archive.former_holders:
+            # This counts as progress, so the time of a failed copy does not lead to another failover.
+            self._lifeline.waiting("creating a database for the workers to fill")
+            await self._create(server, self._await_history)
         self._listen(server, credentials)
         await self._start(server)
 
@@ -137,28 +159,58 @@ class SharedStorageProcess(StorageProcess):
         """Give the server a copy of the former generation with its history, if that is still possible."""
         from psycopg.conninfo import make_conninfo
 
-        from connserver.storage.relocation import relocate
-
         if (address := self._address(source[1])) is None:
             return
         dsn = make_conninfo(server.dsn, **self._credentials(server, source).client_options(*address))
-        level = self._level() or KNOWN
+        for attempt in range(1, COPY_ATTEMPTS + 1):
+            try:
+                await self._create(server, partial(self._relocate, dsn))
+                return
+            except StorageError as error:
+                log.warning("storage.not_copied", reason=str(error))
+                await self._pause(RETRY_S.delay(attempt))
+
+    def _relocate(self, source_dsn: str, dsn: str) -> None:
+        from connserver.storage.awaited_history import inherit_wait
+        from connserver.storage.connection import Bounds, connect, storage_errors
+        from connserver.storage.relocation import relocate
+
+        # First, because the source may be gone once the copy is complete.
+        self._create_tables(dsn)
+        with (
+            connect(source_dsn, "move", Bounds()) as source,
+            connect(dsn, "move", Bounds()) as target,
+            storage_errors(dsn),
+        ):
+            inherit_wait(source, target)
+        relocate(source_dsn, dsn, self._level() or KNOWN, self._report_waiting)
+
+    def _await_history(self, dsn: str) -> None:
+        from connserver.storage.awaited_history import begin_wait
+        from connserver.storage.connection import Bounds, connect, storage_errors
+
+        self._create_tables(dsn)
+        with connect(dsn, "move", Bounds()) as connection, storage_errors(dsn):
+            begin_wait(connection)
+
+    def _create_tables(self, dsn: str) -> None:
+        from connserver.storage.schema import ensure_schema
+
+        cluster = self._options.config.cluster
+        ensure_schema(dsn, cluster.name, cluster.partition_groups, level=self._level() or KNOWN)
+
+    async def _create(self, server: EmbeddedPostgres, fill: Callable[[str], None]) -> None:
+        """Give the server a database that `fill` has prepared before any archiver can write to it."""
         make_directory(folder := server.state / INCOMING, 0o711)
         with StateLock(folder) as lock:
-            copy = EmbeddedPostgres(folder, lock=lock, programs_in=server.state)
-            for attempt in range(1, COPY_ATTEMPTS + 1):
-                try:
-                    await self._launch(copy)
-                    await self._run_in_thread(lambda: relocate(dsn, copy.dsn, level, self._report_waiting))
-                except StorageError as error:
-                    log.warning("storage.not_copied", reason=str(error))
-                    await self._pause(RETRY_S.delay(attempt))
-                    continue
-                finally:
-                    copy.stop(STOP_TIMEOUT_S)
-                system.replace(folder / DATA_FOLDER, server.state / DATA_FOLDER)
-                system.sync_directory(server.state)
-                break
+            incoming = EmbeddedPostgres(folder, lock=lock, programs_in=server.state)
+            try:
+                dsn = await self._launch(incoming)
+                await self._run_in_thread(lambda: fill(dsn))
+            finally:
+                incoming.stop(STOP_TIMEOUT_S)
+            system.replace(folder / DATA_FOLDER, server.state / DATA_FOLDER)
+            system.sync_directory(server.state)
         shutil.rmtree(folder, ignore_errors=True)
 
     async def _refresh(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
@@ -210,4 +262,5 @@ async def _until_first(*watches: Awaitable[None]) -> None:
     )
     for task in pending:
         task.cancel()
+    await asyncio.gather(*pending, return_exceptions=True)  # one may have a server to stop
     await asyncio.gather(*done)

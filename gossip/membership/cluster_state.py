@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Final
 
 from connserver.cluster.capacity import suggested_groups
+from connserver.cluster.disk_usage import HostUsage, usage_in
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     ArchiveReplacement,
@@ -124,6 +125,12 @@ class ClusterState:
         """Whether it is certain that no failover has replaced `archive`."""
         is_pending = any(each.rank > self.archive.rank for each in self.archive_proposals.values())
         return not self.archive.node or (self.is_majority(self.alive) and not is_pending)
+
+    @property
+    def holder_usage(self) -> HostUsage:
+        """What the machine with the embedded PostgreSQL has measured; empty unless it is alive."""
+        record = self.alive.get(self.archive.node)
+        return usage_in(record.storage) if record else HostUsage()
 
     def reaches(self, node: str, archive: ArchiveReplacement) -> bool:
         """Whether a live node's storage process gets answers from this embedded database."""

@@ -68,6 +68,9 @@ def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Ste
                 kind=kind, subject=name, step=1, steps=2, text=text, problem=problem, cancel=cancel
             )
         )
+    if _may_have_history(cluster, name):
+        text = f"the change history has yet to arrive; see `cs-cluster logs --process storage` on {name}"
+        return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
     record = OperationRecord(kind, name, 2, 2, f"removing {name} from the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.
     others = [node for node in nodes_in(settings.text) if node != name]
@@ -77,6 +80,16 @@ def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Ste
     if not (has_majority and is_settled):
         return Step(record)
     return Step(record, ProposeSettings(text=without_node_in(settings.text, name), number=settings.number))
+
+
+def _may_have_history(cluster: ClusterState, name: str) -> bool:
+    """Whether a former holder can still hand over its history, as after a failed copy of its database."""
+    if name not in cluster.archive.former_holders:
+        return False
+    usage = cluster.holder_usage
+    if usage.database is None:
+        return bool(usage.disks)  # the holder has yet to measure its new database
+    return usage.database.is_history_awaited and name in cluster.alive
 
 
 def move_steps(seen: Observation) -> Iterator[Step]:

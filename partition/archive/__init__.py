@@ -2,7 +2,7 @@
 
 The primary's worker writes committed images in the background; commits never wait for PostgreSQL. `machine`
 decides what to write and when, `archiver` is the thread that writes, `sql` has the statements, and
-`pending_images` buffers what is not written yet. `rounds` keeps `objects` a consistent snapshot of all
+the `pending_*` modules buffer what is not written yet. `rounds` keeps `objects` a consistent snapshot of all
 groups. `history` records the causes of changes in the same transactions, and `purge` removes erased users
 from that history. `in_flight` finds the messages that a snapshot has caught between two groups.
 

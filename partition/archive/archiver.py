@@ -116,6 +116,11 @@ class Archiver:
                     self._sleeps_until = 0.0
                     self._changed.notify()
 
+    def add_causes(self, op: int, kinds: Iterable[str], causes: list[Cause] | None) -> None:
+        """Add the causes of an operation that the loaded state already reflects."""
+        with self._lock:
+            self._machine.add_causes(op, kinds, causes)
+
     def readd_all(self, op: int, images: Iterable[Image]) -> None:
         """Add the complete committed state as of the last operation, after WentBack or Overflowed."""
         with self._changed:

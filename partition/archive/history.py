@@ -23,6 +23,7 @@ from connserver.cluster.messages import Cause
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
 from connserver.protocol.ids import to_bigint
 from connserver.protocol.records import pack_record
+from connserver.storage.awaited_history import is_awaited, record_seam
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.history_segments import HOLD_SEGMENTS, segment_names
 from partition.archive.outcomes import Write
@@ -77,6 +78,10 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
     """Write the causes of the operations after `before`, the `archived_op` that was written at `at`."""
     assert request.causes is not None
     new = [(op, causes) for op, causes in request.causes if op > before]
+    last_unknown = max((op for op, causes in new if causes is None), default=0)
+    has_seam = not before and is_awaited(connection)
+    if request.whole and last_unknown and not has_seam:
+        new = []  # they precede the new start, so nobody could read them
     rows = (row for op, causes in new for row in _rows(op, causes or []))
     for batch in _batches(rows):
         columns = zip(*batch, strict=True)
@@ -85,10 +90,12 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
             INSERT.format(segment_names(connection)[-1]),
             {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))},
         )
-    complete = all(causes is not None for _, causes in new)
+    complete = not last_unknown
     since: datetime | str = "now" if not complete else at if before else "-infinity"
     position = {"group": group, "op": request.op, "before": before, "complete": complete, "since": since}
     connection.execute(MOVE_POSITION, position)
+    if has_seam:
+        record_seam(connection, group, last_unknown)
 
 
 def _rows(op: int, causes: list[Cause]) -> Iterator[Row]:

@@ -9,7 +9,7 @@ Invariants:
   It writes the images of only one round (see `partition.objects.rounds`).
 * Archived rows plus buffered images equal the committed state, unless something is *missing*: the buffer is
   bounded, and PostgreSQL may have lost rows. In that case the images are dropped, and the worker must add the
-  whole group again.
+  whole group again. Their causes are dropped only for lack of memory.
 * While only snapshots of transient fields change, they are written every DEFER_S. The log has them sooner.
 * An archiver that has been idle for `idle_s` disconnects until the group changes, so that a serverless
   database can suspend.
@@ -46,10 +46,11 @@ from partition.archive.outcomes import (
     Woke,
     Write,
 )
-from partition.archive.pending_images import Causes, PendingImages, checked_kinds
+from partition.archive.pending_causes import PendingCauses
+from partition.archive.pending_images import PendingImages, checked_kinds
 from partition.objects.groups import GROUPS
 from partition.objects.rounds import ROUND, round_in
-from partition.objects.schema.kinds import SYSTEM, TIME, TRANSIENT, TRANSIENT_PART
+from partition.objects.schema.kinds import TIME, TRANSIENT, TRANSIENT_PART
 
 BEHIND_S = 60.0
 """`cs-cluster status` reports it if objects change but no round completes for this long."""
@@ -120,6 +121,7 @@ class ArchiveMachine:
         """Nothing is written before this time, because only DEFERRED_KINDS have changed."""
         self._stop_at: float | None = None
         self._history = history
+        self._causes = PendingCauses(archived_op)
         self._idle_s = idle_s
         self._used_at = 0.0
         """When the group or the round last changed."""
@@ -162,13 +164,20 @@ class ArchiveMachine:
         self._dirty.put(op, images, self.round)
         if GROUPS in kinds:
             self._write_at = self._deferred_until = now  # a new group may wait for it
-        if self._history and (causes or any(not kind.startswith(SYSTEM) for kind in kinds)):
-            self._dirty.put_causes(op, causes)
+        if self._history:
+            self._causes.put(op, kinds, causes)
         if self.buffered_bytes > self._limit:
             self._dirty.compact()
             self._in_flight.compact()
             if self.buffered_bytes > self._limit:
                 self._drop_images(Overflowed(op))
+                self._limit_causes(op)
+
+    def add_causes(self, op: int, kinds: Iterable[str], causes: list[Cause] | None) -> None:
+        """Add the causes of an operation that the loaded state already reflects. Precedes `add`."""
+        if self._history:
+            self._causes.put(op, kinds, causes)
+            self._limit_causes(op)
 
     def readd_all(self, op: int, images: Iterable[Image], now: float) -> None:
         """Add the complete committed state as of `op`, the last operation added or a later one.
@@ -179,6 +188,7 @@ class ArchiveMachine:
             raise ValueError(f"the state of operation {op} was added after operation {self.head}")
         self.head = op
         self._dirty = PendingImages()
+        self._limit_causes(op)
         self._dirty_since = now
         self._ended.clear()
         self._whole = Write(op, self.view, 0, images, whole=True, round=self.round)
@@ -306,7 +316,7 @@ class ArchiveMachine:
     @property
     def buffered_bytes(self) -> int:
         """The approximate memory of the images that wait for PostgreSQL."""
-        return self._dirty.size + self._in_flight.size
+        return self._dirty.size + self._in_flight.size + self._causes.size
 
     def status(self, now: float) -> ArchiveStatus:
         """The state of the archiver."""
@@ -349,9 +359,8 @@ class ArchiveMachine:
         return self._whole is not None or (self._missing_through is None and self.head > self.archived)
 
     def _begin_write(self, now: float) -> Write:
-        causes: list[Causes] | None
         if self._whole is not None:
-            causes = [(self._whole.op, None)] if self._history else None
+            causes = self._causes.between(0, self._whole.op) if self._history else None
             write = replace(self._whole, view=self.view, causes=causes)  # the view may have changed since
         else:
             number, upto = self.round, self.head
@@ -361,7 +370,7 @@ class ArchiveMachine:
             else:
                 self._in_flight, self._dirty = self._dirty, PendingImages()
             images = self._in_flight.latest()
-            causes = list(self._in_flight.causes) if self._history else None
+            causes = self._causes.between(self.archived, upto) if self._history else None
             write = Write(upto, self.view, self.archived, images, False, number, causes)
         self._write = write
         self._started_at = now
@@ -420,6 +429,7 @@ class ArchiveMachine:
         """Record that everything up to `archived_op` is in PostgreSQL."""
         self.archived = archived_op
         self._dirty.drop_upto(archived_op)
+        self._causes.drop_upto(archived_op)
         while self._ended and self._ended[0][1] <= archived_op:
             self._ended.popleft()
         if self._whole is not None and self._whole.op <= archived_op:
@@ -428,6 +438,11 @@ class ArchiveMachine:
             self._missing_through = self._missing_report = None
         if self.head <= archived_op:
             self._dirty_since = None
+
+    def _limit_causes(self, op: int) -> None:
+        """Leave room for the changes during a write of the whole group, or that would have to start over."""
+        if self._causes.size + self._in_flight.size > self._limit // 2:
+            self._causes.drop_upto(op)
 
     def _drop_images(self, reason: Overflowed | WentBack) -> None:
         """Drop the buffered images, which overflowed or no longer suffice, and request the whole group."""

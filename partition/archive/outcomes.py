@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.cluster.states import ArchiveStateName
-from partition.archive.pending_images import Causes
+from partition.archive.pending_causes import Causes
 
 
 # --- outcomes for the worker ------------------------------------------------------------------------

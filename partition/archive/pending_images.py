@@ -1,4 +1,4 @@
-"""Buffers the committed images that PostgreSQL lacks, and their causes.
+"""Buffers the committed images that PostgreSQL lacks.
 
 Entries are in operation order, so dropping the archived ones does not visit the rest. The images of recent
 operations stay in their lists, because most are archived before it would pay to look for replaced ones. Older
@@ -11,11 +11,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from connserver.cluster.messages import Cause, Image
+from connserver.cluster.messages import Image
 from connserver.limits import ARCHIVE_ROW_BYTES, NAME_CHARS
-
-Causes = tuple[int, list[Cause] | None]
-"""An operation and the causes of its changes, or None if they are unknown."""
 
 MAX_SCHEMA: Final = 2**31 - 1
 """PostgreSQL's `integer`."""
@@ -27,14 +24,13 @@ RECENT_BYTES: Final = 4 << 20
 class PendingImages:
     """Images with their operations. `size` is the approximate total in bytes."""
 
-    __slots__ = ("_recent", "_recent_size", "by_key", "causes", "size")
+    __slots__ = ("_recent", "_recent_size", "by_key", "size")
 
     def __init__(self) -> None:
         self.by_key: dict[tuple[int, int], tuple[int, Image]] = {}
         """The compacted operations: (round, object id) → (op, image)."""
         self._recent: deque[tuple[int, int, Sequence[Image], int]] = deque()
         """The later operations: (op, round, images, size)."""
-        self.causes: deque[Causes] = deque()
         self.size = self._recent_size = 0
 
     def put(self, op: int, images: Sequence[Image], round_: int) -> None:
@@ -76,16 +72,9 @@ class PendingImages:
         """Return the number of buffered images, including replaced ones that are not compacted."""
         return len(self.by_key) + sum(len(images) for _, _, images, _ in self._recent)
 
-    def put_causes(self, op: int, causes: list[Cause] | None) -> None:
-        """Add the causes of the changes in operation `op`."""
-        self.causes.append((op, causes))
-        self.size += causes_size(causes)
-
     def take_upto(self, op: int) -> PendingImages:
         """Remove the images of all operations up to `op`, and return them."""
         taken = PendingImages()
-        while self.causes and self.causes[0][0] <= op:
-            taken.put_causes(*self.causes.popleft())
         for key, (last, image) in self.by_key.items():
             if last > op:
                 break
@@ -113,8 +102,8 @@ class PendingImages:
             if earlier is not None:
                 size -= image_size(earlier[1])
             merged[key] = newer
-        older.causes.extend(self.causes)
-        self.by_key, self.causes, self.size = merged, older.causes, size
+        self.by_key = merged
+        self.size = size
 
     def ops(self) -> list[int]:
         """Return the operations of the buffered images, in order and with repetitions."""
@@ -126,21 +115,12 @@ class PendingImages:
         assert ops == sorted(ops), "images are in the order of operations"
         assert self._recent_size == sum(size for _, _, _, size in self._recent) <= RECENT_BYTES
         images = self._recent_size + sum(image_size(image) for _, image in self.by_key.values())
-        assert self.size == images + sum(causes_size(causes) for _, causes in self.causes)
+        assert self.size == images
 
 
 def image_size(image: Image) -> int:
     """Approximate memory that an image takes."""
     return ARCHIVE_ROW_BYTES + (0 if image.data is None else len(image.data))
-
-
-def causes_size(causes: list[Cause] | None) -> int:
-    """Approximate memory that the causes of one operation take."""
-    size = ARCHIVE_ROW_BYTES
-    for cause in causes or ():
-        size += ARCHIVE_ROW_BYTES + sum(map(image_size, cause.former))
-        size += sum(ARCHIVE_ROW_BYTES + sum(map(len, patch.insert)) for patch in cause.patches)
-    return size
 
 
 def checked_kinds(images: Sequence[Image]) -> set[str]:

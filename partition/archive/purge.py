@@ -28,6 +28,7 @@ from connserver import telemetry
 from connserver.cluster.messages import Image, Patch
 from connserver.protocol.ids import from_bigint, to_bigint
 from connserver.protocol.records import pack_record
+from connserver.storage.awaited_history import is_awaited
 from connserver.storage.connection import BoundedConnection, Bounds, describe
 from connserver.storage.history_segments import REWRITE_LOCK, segment_names
 from connserver.storage.ownership import ArchiveAccess
@@ -321,6 +322,8 @@ class Purger:
     ) -> tuple[list[ErasedUser], str]:
         if connection.execute("SELECT pg_try_advisory_lock(%s)", (REWRITE_LOCK,)).fetchone() != (True,):
             return [], "another group is purging the history"
+        if is_awaited(connection):
+            return [], "a part of the history is still on another machine; see `cs-cluster status`"
         ready = ready_to_purge(connection, users, self._active_users)
         if ready:
             HistoryPurge(connection, ready, kinds, self._pause).run()

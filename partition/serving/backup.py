@@ -15,7 +15,7 @@ from connserver.errors import WireError
 from partition.kernel import suspects
 from partition.objects.store import Store
 from partition.objects.tables.image_tables import ImageSnapshot
-from partition.serving.entry_encoding import causes_of, decode_entry
+from partition.serving.entry_encoding import causes_of, decode_changes, decode_entry
 from partition.serving.retained_outputs import RetainedOutputs
 
 
@@ -23,6 +23,8 @@ class Archive(Protocol):
     """The part of the archiver that a backup uses."""
 
     def add(self, op: int, images: list[Image], causes: list[Cause] | None) -> None: ...
+
+    def add_causes(self, op: int, kinds: set[str], causes: list[Cause] | None) -> None: ...
 
 
 class Backup:
@@ -91,7 +93,7 @@ class Backup:
         return True
 
     def _apply(self, op: int, payload: bytes) -> None:
-        # If the state already reflects an entry, only its outputs are needed.
+        # If the state already reflects an entry, only its outputs and causes are needed.
         try:
             entry = decode_entry(payload, None if op <= self.applied else self.store.image)
         except (WireError, ValueError) as error:
@@ -99,6 +101,7 @@ class Backup:
         self.retained.received(entry.received)
         self.retained.add(op, entry.outputs)
         if op <= self.applied:
+            self._archive.add_causes(op, *decode_changes(payload, self.store.image))
             return
         images = entry.images
         self.store.receive_all(images)

@@ -18,6 +18,7 @@ from partition.objects.stored_form import values_in
 
 PATCHED_BYTES = 4_096
 """Smaller images are always written in full, because that is faster than computing a patch."""
+UNKNOWN_KIND = ""
 
 
 PreviousImage = Callable[[int], Image | None]
@@ -73,6 +74,22 @@ def decode_entry(payload: bytes, previous: PreviousImage | None) -> Entry:
 def causes_of(entry: Entry) -> list[Cause] | None:
     """Why the objects of an entry have changed; None if that was not recorded."""
     return entry.causes if isinstance(entry, RecordedEntry) else None
+
+
+def decode_changes(payload: bytes, later: PreviousImage) -> tuple[set[str], list[Cause] | None]:
+    """Return the kinds that a valid entry has changed, and why. `later` finds an image after the entry."""
+    try:
+        entry = decode(payload)
+    except WireError:
+        return {UNKNOWN_KIND}, None  # see `_decode_joined`
+    assert isinstance(entry, Entry | PatchedEntry)
+    kinds = {image.kind for image in entry.images}
+    if not isinstance(entry, PatchedEntry):
+        return kinds, causes_of(entry)
+    for patch in entry.patches:
+        image = later(patch.oid)
+        kinds.add(image.kind if image else UNKNOWN_KIND)
+    return kinds, None
 
 
 def _apply_patches(entry: Any, previous: PreviousImage | None) -> Entry:

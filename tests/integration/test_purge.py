@@ -110,7 +110,7 @@ def test_a_purge_interrupted_at_every_step_rewrites_exactly_the_affected_states(
         clients = {user: world.login(user) for user in (name, *OTHERS)}
         for number in range(90):
             if number in (1, 70):
-                history_segments._create(world._cluster.archive, number)
+                history_segments.create_segment(world._cluster.archive, number)
             user = dice.choices([name, *OTHERS], [1, 3, 3, 3])[0] if number != 88 else name
             text = "I live in Mill Lane" if user == name else f"post {number} " * 3
             clients[user].call("wall.post", wall="square", text=text)

@@ -37,6 +37,22 @@ def test_a_second_failure_during_the_switch(tmp_path, seed, moment, fault):
     assert world.archive is not world.databases[FIRST.rank]
 
 
+@pytest.mark.parametrize("restarted", [(), ("n2", "n3")])
+def test_the_new_history_begins_where_the_former_one_ends(tmp_path, restarted):
+    world = FailoverWorld(1)
+    world.settings.history_days = 1
+    with world.playing(tmp_path):
+        world.power_off("n1")
+        world.run_until(world.now + SILENCE_S / 2)
+        world.power_off(*restarted)
+        world.power_on(*restarted)
+        world.until(world.is_archived)
+    for group, former in world.databases[FIRST.rank].rows.items():
+        history = world.archive.history[group]
+        assert any(causes for _, causes in history)
+        assert all(op <= former.archived_op for op, causes in history if causes is None)
+
+
 def test_a_database_that_the_workers_need_is_not_given_up(tmp_path):
     with FailoverWorld(1).playing(tmp_path) as world:
         world.power_off(*world.nodes)

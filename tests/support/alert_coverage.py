@@ -17,6 +17,7 @@ QUICK_SUITE = frozenset(
     {
         "checkpoint-failed",
         "disk-filling",
+        "game-down",
         "gateway-busy",
         "group-busy",
         "history-short",

@@ -158,6 +158,9 @@ class Archive:
         self.ops.append(op)
         self.causes.append(causes)
 
+    def add_causes(self, op: int, kinds: set[str], causes: list[Cause] | None) -> None:
+        pass
+
     def readd_all(self, op: int, images: Sequence[Image]) -> None:
         assert not self.ops or op == self.ops[-1]
         self.whole.append((op, len(list(images))))

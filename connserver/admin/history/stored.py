@@ -25,6 +25,7 @@ from connserver.protocol.ids import (
     partition_of,
     to_bigint,
 )
+from connserver.storage.awaited_history import is_awaited
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import stored_groups
 from partition.interface.history import StoredState, former_state
@@ -96,6 +97,11 @@ class StoredHistory:
         assert row is not None
         start: datetime = row[0]
         return start
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a former holder of the archive may still supply the changes before the start."""
+        return is_awaited(self._connection)
 
     def images(self, first: int, last: int, kinds: Iterable[str]) -> list[Image]:
         """Return the objects of these kinds in a range of ids, as of the last complete archive round."""

@@ -22,10 +22,12 @@ from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.polling import attempts
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConnServerError, StorageError
-from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, reserved_bytes
+from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, file_sizes, reserved_bytes
 from connserver.storage.checkpoints import RESERVED_BYTES
 from connserver.storage.connection import Bounds, connect
+from connserver.storage.generations import is_settled, set_aside_databases, storage_in
 from connserver.storage.history_files import MARKER, discard_history_files, history_files, truncate_history
+from connserver.storage.lock import LOCK_FILE, StateLock
 from connserver.util.accounts import acting_as
 from connserver.util.quantities import data_size
 
@@ -102,6 +104,7 @@ def _expendable(
     files = [file for file in logs.glob("*.log.1") if file.name != "operators.log.1"]  # not the audit log
     if files and is_short(logs):
         yield Remedy(f"the rotated log files ({_size(files)})", partial(_delete, locations, files))
+    yield from _replaced_databases(config, is_short)
     yield from _history(config)
     if device_of(locations.backup_dir) in map(device_of, filter(is_short, needed)):
         if files := _older_increments(config):
@@ -110,6 +113,32 @@ def _expendable(
         for file in filter(is_short, _older_backups(config)):
             yield Remedy(f"the backup {file.name} ({_size([file])})", partial(_delete, locations, [file]))
         yield from _history(config)
+
+
+def _replaced_databases(config: ClusterConfig, is_short: Callable[[Path], bool]) -> Iterator[Remedy]:
+    folders = set_aside_databases(Locations(config).storage_dir)
+    for folder in filter(is_short, sorted(folders, key=is_settled, reverse=True)):
+        description = f"the former database {folder.name} ({data_size(sum(file_sizes(folder, '**/*')))})"
+        if not is_settled(folder):
+            description += ", with change history that the current one may lack"
+        yield Remedy(description, partial(_delete_database, config, folder))
+
+
+def _delete_database(config: ClusterConfig, folder: Path) -> None:
+    with acting_as(Locations(config).owner):
+        lock = StateLock(storage_in(folder, config.cluster.name))
+        try:
+            # Its server has never run without this file, and a full disk may have no room to create it.
+            if (lock.path / LOCK_FILE).exists():
+                lock.acquire()
+        except StorageError:
+            raise ClusterError(
+                f"{folder} is in use, probably to hand over its history; repeat this command in a minute"
+            ) from None
+        try:
+            shutil.rmtree(folder)
+        finally:
+            lock.release()
 
 
 def _history(config: ClusterConfig) -> Iterator[Remedy]:

@@ -8,6 +8,7 @@ interrupted operation waits for the change that it has begun.
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -19,7 +20,7 @@ from connserver.admin.nodes.forecast import forecast_from
 from connserver.admin.nodes.node_list import NodeEdit, NodeList
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
-from connserver.admin.status import live_nodes
+from connserver.admin.status import history_warning, live_nodes
 from connserver.cluster.admin_api.status import OperationStatus, Status
 from connserver.cluster.feature_levels import refuse_unfinished
 from connserver.cluster.outage import refuse_needed_node
@@ -150,6 +151,8 @@ class _NodeChange:
         self._nodes = dict(self._active)
         """The node list after the change."""
         self._added = self._removed = ""
+        self._history_since = 0.0
+        """The last report of it. The final status may have none, because the nodes have just restarted."""
 
     def add(self, name: str, address: str) -> None:
         """Add a node. If the cluster already has it at this address, at most the file changes."""
@@ -206,7 +209,12 @@ class _NodeChange:
         if self._nodes == self._active:
             self._say(f"The cluster already has this change, so only {edit.file.file.name} is updated.")
         else:
-            warnings = [note for note in (few_nodes(edit.change.config).note, _unapplied_note(edit)) if note]
+            notes = (
+                few_nodes(edit.change.config).note,
+                _unapplied_note(edit),
+                history_warning(self._status, removed),
+            )
+            warnings = [note for note in notes if note]
             self._callbacks.approve(NodePlan([*lines, self._describe_restarts()], warnings))
         self._list.apply(edit, self._say)
 
@@ -230,12 +238,18 @@ class _NodeChange:
                     f"{self._removed} leaves the cluster once it has no groups; see `cs-cluster status`."
                 )
             return
+        started_at = time.time()
         self._follow()
         if self._removed:
             self._finish_removal()
             was_running = self._is_running(self._removed)
             fate = "It shuts down automatically" if was_running else "If it starts again, it serves nothing"
             self._say(f"{self._removed} was removed. {fate}.")
+            if self._history_since > started_at:
+                self._say(
+                    f"The earlier change history has stayed on {self._removed}, out of reach of `undo`. Keep "
+                    "its disk if you want to read it."
+                )
             if self._list.active.local.node is not None:  # otherwise it ran on this machine
                 self._say(
                     "Its machine keeps the cluster's secrets and data until you delete the game's directory "
@@ -243,12 +257,15 @@ class _NodeChange:
                 )
 
     def _follow(self) -> None:
-        follow_operations(self._admin, self._is_part_of_change, self._say, is_done=self._has_added_node)
+        follow_operations(self._admin, self._is_part_of_change, self._say, is_done=self._observe)
 
     def _is_part_of_change(self, operation: OperationStatus) -> bool:
         return operation.kind in ("apply", "move") or operation.subject in (self._added, self._removed)
 
-    def _has_added_node(self, status: Status) -> bool:
+    def _observe(self, status: Status) -> bool:
+        """Note where the history begins, and return whether any added node is running."""
+        if status.storage.node and status.database:
+            self._history_since = status.database.history_since or 0.0
         return not self._added or self._added in live_nodes(status)
 
     def _has_begun(self) -> bool:

@@ -97,8 +97,6 @@ def recover(
 
     Nothing changes before `approve` has returned. An archive of another cluster is taken over first.
     """
-    if outage := find_outage(admin.call(GetStatus())):
-        warn(f"{outage.headline}: {outage.cause}.")
     survey = Survey(admin, warn)
     survey.refuse_isolated_node()
     owner = survey.foreign_owner(groups[0] if groups else 0)

@@ -36,6 +36,8 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
         history_start = history.start_of(history.groups)
         if history_start > since:
             notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
+            if history.is_awaited:
+                notes.append("Their history is still on another machine; see `cs-cluster status`.")
         limit = MAX_UNDO_ACTIONS + len(selection.ignored) + 1
         actions = history.actions_of(named_id("user", login), max(history_start, since), limit)
         in_effect = [action for action in actions if action not in selection.ignored]

@@ -242,6 +242,7 @@ class ArchiveReplacement(Row):
 
     It is either external, with a secret `dsn`, or the embedded one of `node`. That node took over at the Unix
     time `since`. `source` is the rank of the database that it copies, or None if the workers refill it.
+    `former_holders` may have history that it lacks (`connserver.storage.awaited_history`).
     """
 
     generation: Number = 0
@@ -249,6 +250,7 @@ class ArchiveReplacement(Row):
     node: Text = ""
     since: Number = 0
     source: tuple[Number, Text] | None = None
+    former_holders: tuple[Text, ...] = ()
 
     @property
     def rank(self) -> tuple[int, str]:

@@ -211,6 +211,9 @@ class SimulatedArchiver:
         self._machine.add(op, images, self._process.clock(), causes)
         self._look()
 
+    def add_causes(self, op: int, kinds: set[str], causes: list[Cause] | None) -> None:
+        self._machine.add_causes(op, kinds, causes)
+
     def readd_all(self, op: int, images: Sequence[Image]) -> None:
         self._machine.readd_all(op, images, self._process.clock())
         self._look()

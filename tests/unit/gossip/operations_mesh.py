@@ -188,7 +188,12 @@ class OperationsMesh(Mesh):
                 self.crash_worker(name, worker.pid)
             elif name in nodes:
                 rows.append(self._run_worker(host, worker or self._new_worker(name, group)))
-        self.local(name, SUPERVISOR, ProcessTable(name, rows, {}, task=self.tasks.get(name)))
+        self.local(
+            name, SUPERVISOR, ProcessTable(name, rows, self._storage_state(host), task=self.tasks.get(name))
+        )
+
+    def _storage_state(self, host: Host) -> dict[str, object]:
+        return {}
 
     def _storage_rows(self, host: Host) -> list[ProcessRecord]:
         return []

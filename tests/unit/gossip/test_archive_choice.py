@@ -3,7 +3,9 @@
 from functools import partial
 
 import pytest
+from msgspec import to_builtins
 
+from connserver.cluster.disk_usage import DatabaseUsage, HostUsage
 from connserver.cluster.messages import ArchiveReplacement
 from connserver.protocol.records import replace
 from gossip import archive_choice
@@ -20,6 +22,7 @@ class SharedMesh(OperationsMesh):
     def __init__(self, with_data=""):
         self.with_data, self.broken, self.blocked, self.progress = with_data, set(), set(), ""
         self.pid = 1
+        self.usage = {}
         super().__init__()
         self.until(lambda: all(self.holders.values()))
         self.pass_time(0.5)
@@ -36,6 +39,24 @@ class SharedMesh(OperationsMesh):
         for host in self.hosts.values():
             host.disk.archive = replace(host.disk.archive, fails_over=True, has_history=True)
         super().start(*names)
+
+    def measure(self, holder, *, has_gap, is_awaited=False):
+        """Let the holder report on its history."""
+        database = DatabaseUsage(
+            size_bytes=0,
+            growth_bytes_per_day=0,
+            history_bytes=0,
+            history_limit_bytes=None,
+            history_days=0,
+            history_days_left=None,
+            is_history_short=False,
+            history_since=self.hosts[holder].disk.archive.current.since if has_gap else 0,
+            is_history_awaited=is_awaited,
+        )
+        self.usage[holder] = {"state": "ok", "usage": to_builtins(HostUsage(database=database))}
+
+    def _storage_state(self, host):
+        return self.usage.get(host.name, {})
 
     def _storage_rows(self, host):
         name, wanted = host.name, host.disk.archive.current
@@ -73,10 +94,14 @@ def test_the_first_holder_is_the_machine_that_has_data_or_else_the_first(mesh):
 def test_an_isolated_holder_is_replaced_and_does_not_vouch_for_its_database(mesh):
     isolate(mesh, "n1")
     mesh.until(lambda: mesh.holders == {"n1": "n1", "n2": "n2", "n3": "n2"})
-    mesh.until(lambda: "can no longer be undone" in "".join(mesh.alerts("n3")))
+    mesh.measure("n2", has_gap=True, is_awaited=True)
+    mesh.until(lambda: "Start n1 with its disk before" in "".join(mesh.alerts("n3")))
     assert [mesh.status(name)["storage"]["is_current"] for name in NODES] == [False, True, True]
     mesh.cuts.clear()
     assert mesh.until_holder("n2").source is None
+    mesh.until(lambda: "is being copied" in "".join(mesh.alerts("n3")))
+    mesh.measure("n2", has_gap=False)
+    mesh.until(lambda: "history" not in "".join(mesh.alerts("n3")))
 
 
 def test_neither_a_minority_nor_a_firewall_moves_the_archive(mesh):
@@ -94,6 +119,7 @@ def test_a_database_that_cannot_start_is_skipped_unless_it_makes_progress(mesh):
         mesh.pass_time(SILENCE_S / 2)
     assert mesh.holders["n2"] == "n1"
     assert mesh.until_holder("n3").generation == 3
+    assert mesh.until_holder("n3").former_holders == ("n1", "n2")
 
 
 def test_the_errors_of_a_crash_loop_are_no_progress(mesh):
@@ -153,3 +179,13 @@ def test_a_holder_that_was_replaced_is_not_awaited(mesh, monkeypatch):
     mesh.kill("n1")
     mesh.propose(settings("n2", "n3", "n4"))
     assert mesh.until_holder("n2").source is None
+
+
+def test_after_a_failed_copy_a_removal_waits_for_the_history_and_its_loss_is_an_alert(mesh):
+    mesh.measure("n2", has_gap=True, is_awaited=True)
+    mesh.propose(settings(*NODES, removing="n1"))
+    assert mesh.until_holder("n2").source == (1, "n1")
+    mesh.until(lambda: "history has yet to arrive" in mesh.operations()["remove"]["text"])
+    mesh.measure("n2", has_gap=True)
+    mesh.until(lambda: "n1" not in mesh.holders)
+    mesh.until(lambda: "can no longer be undone" in "".join(mesh.alerts("n3")))

@@ -242,7 +242,7 @@ class TestRecover:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")
         error = run("recover", "--all", "--archive", "--yes").exception
         assert isinstance(error, ClusterError) and "this node is isolated" in str(error)
-        assert [command for command, _ in lost.received] == ["status"]
+        assert {command for command, _ in lost.received} == {"status"}
 
     def test_as_json(self, lost: FakeCluster) -> None:
         (row,) = json.loads(run("recover", "1", "--yes", "--json").output)["groups"]

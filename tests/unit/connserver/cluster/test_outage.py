@@ -2,6 +2,7 @@
 
 import pytest
 
+from connserver.admin.status import history_warning
 from connserver.cluster.admin_api.status import Alert, StorageStatus
 from connserver.cluster.outage import find_outage, refuse_needed_node
 from connserver.errors import ClusterError
@@ -72,3 +73,9 @@ def test_only_a_needed_node_is_refused():
     refuse_needed_node(without("n1"), "n2")
     with pytest.raises(ClusterError, match="Do not reinstall or replace n1"):
         refuse_needed_node(without("n1"), "n1")
+
+
+def test_giving_up_an_absent_holder_warns_of_its_history():
+    assert "start n1 first" in history_warning(without("n1", state="ready"), "n1")
+    assert not history_warning(without("n2", state="ready"), "n2")
+    assert not history_warning(without(state="ready"), "n1")

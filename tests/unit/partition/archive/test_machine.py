@@ -199,6 +199,41 @@ def test_a_change_without_a_cause_is_a_gap_in_the_history() -> None:
     assert story.write().causes == [(2, None)], "it is not known how these objects were before"
 
 
+CAUSES = [Cause(bytes(16), 0, 5.0, 0, "", "tick", [image(7)], [])]
+
+
+def test_a_new_database_gets_the_causes_that_the_former_one_lacks() -> None:
+    story = Story(archived_op=5, history=True)
+    story.machine.add(6, [image(7)], story.now, CAUSES)
+    assert story.lead(archived_op=0) == [WentBack(0)]
+    story.machine.readd_all(6, [image(7)], story.now)
+    story.machine.add(7, [image(7)], story.now, CAUSES)
+    assert story.write().causes == [(5, None), (6, CAUSES)]
+    story.machine.written()
+    assert story.write().causes == [(7, CAUSES)]
+
+
+@pytest.mark.parametrize(
+    ("replayed", "expected"), [((8, 9), [(7, None), (8, CAUSES), (9, CAUSES)]), ((8,), [(9, None)])]
+)
+def test_a_restarted_worker_takes_the_causes_from_the_log(replayed, expected) -> None:
+    story = Story(history=True)
+    story.machine.readd_all(9, [image(7)], story.now)
+    for op in replayed:
+        story.machine.add_causes(op, {"thing"}, CAUSES)
+    story.lead()
+    assert story.write().causes == expected
+
+
+def test_causes_that_exceed_the_memory_leave_a_gap() -> None:
+    story = Story(history=True, limit=3_000)
+    for op in range(1, 20):
+        story.do(lambda machine, op=op: machine.add(op, [image(7)], story.now, CAUSES))
+    story.lead()
+    story.machine.readd_all(19, [image(7)], story.now)
+    assert story.write().causes[0][1] is None
+
+
 def test_operations_must_be_added_once_and_in_order() -> None:
     story = Story(archived_op=5)
     for op in (5, 7):

@@ -7,7 +7,7 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.codec import encode
-from connserver.cluster.messages import Attach, Cause, Deliver, Entry, Image, OutputBatch
+from connserver.cluster.messages import Attach, Cause, Deliver, Entry, Image, OutputBatch, RecordedEntry
 from connserver.protocol.ids import object_id
 from connserver.protocol.model import pack
 from partition.features.dispatcher import Dispatcher
@@ -25,6 +25,10 @@ class Collected:
     def __init__(self) -> None:
         self.ops: list[int] = []
         self.images: list[Image] = []
+        self.reflected: list[tuple[object, ...]] = []
+
+    def add_causes(self, *operation: object) -> None:
+        self.reflected.append(operation)
 
     def add(self, op: int, images: Sequence[Image], causes: list[Cause] | None = None) -> None:
         self.ops.append(op)
@@ -173,3 +177,11 @@ def test_a_previous_primary_applies_entries_with_a_newer_schema() -> None:
     backup.resume(10)  # it has handed over in order; the new primary's plugin has schema 2
     newer = Image(oid, "thing", 2, pack({"npc": True, "hp": 1}))
     assert backup.deliver(Deliver(0, 1, 11, [encode(Entry([newer]))]))
+
+
+def test_entries_that_the_state_reflects_still_supply_their_causes() -> None:
+    backup, archive = started(2)
+    causes = [Cause(bytes(16), 0, 5.0, 0, "", "tick", [image(1, b"\x80")], [])]
+    recorded = encode(RecordedEntry([image(1, b"\x80")], [], causes=causes))
+    assert backup.deliver(Deliver(1, 1, 1, [recorded, entry(2), entry(3)]))
+    assert archive.reflected == [(1, {"thing"}, causes), (2, {"thing"}, None)]

@@ -1,0 +1,162 @@
+"""A refilled database receives the history of the one that it has replaced, in a real PostgreSQL."""
+
+import time
+from contextlib import ExitStack
+from itertools import count
+from math import inf
+from random import Random
+
+import psycopg
+import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from connserver.cluster.messages import ArchiveReplacement, Cause, Image
+from connserver.config import Locations
+from connserver.errors import StorageError
+from connserver.storage.awaited_history import begin_wait, is_awaited, offered_room
+from connserver.storage.history_handover import hand_over
+from connserver.storage.history_segments import BOUNDS, clear_history, read_segments, trim_history
+from connserver.storage.ownership import ArchiveAccess
+from connserver.storage.replacement import HISTORY_WAIT_S, store_replacement
+from connserver.storage.schema import ensure_schema
+from connserver.supervisor.disk_watch import DiskWatch
+from partition.archive import sql
+from partition.archive.outcomes import Write
+from partition.archive.purge import Purger
+from partition.kernel.handlers.causes import new_action
+from tests.integration.test_history_budget import configured
+from tests.support.recorded import reading
+
+pytestmark = pytest.mark.integration
+
+START = time.time() - 86_400
+ROW_BYTES = 64 << 10
+
+
+def change(op, called):
+    at = START + 60 * op
+    former = Image(7, "thing", 1, Random(op).randbytes(ROW_BYTES))
+    return op, [Cause(new_action(at, Random(op)).to_bytes(16, "big"), 0, at, 0, "", called, [former], [])]
+
+
+class Database:
+    """Has the changes of one object after op `seam`, up to op `last`."""
+
+    def __init__(self, dsn, seam, last, called):
+        ensure_schema(dsn, "demo", 1)
+        self.dsn = dsn
+        self.connection = ArchiveAccess(dsn, "c" * 16, has_log=True).connect("test", BOUNDS)
+        if seam:
+            begin_wait(self.connection)
+        causes = [(seam, None), *(change(op, called) for op in range(seam + 1, last + 1))]
+        sql.write(self.connection, 0, 1, Write(last, 1, 0, [], True, 0, causes))
+
+    def receive(self, former, room=inf, on_progress=lambda percent: None):
+        return hand_over(former.dsn, self.dsn, room, on_progress)
+
+    def changes(self):
+        with reading(self.dsn) as history:
+            return [*history.stored_changes(7)][::-1]
+
+    def ops(self):
+        return [each.position[0] for each in self.changes()]
+
+
+@pytest.fixture
+def database(_postgres_server, postgres):
+    numbers = count()
+    with psycopg.connect(_postgres_server, autocommit=True) as server, ExitStack() as stack:
+
+        def create(seam, last, called="call"):
+            name = f"{conninfo_to_dict(postgres)['dbname']}_{next(numbers)}"
+            server.execute(f"CREATE DATABASE {name}")
+            stack.callback(server.execute, f"DROP DATABASE {name} WITH (FORCE)")
+            created = Database(make_conninfo(_postgres_server, dbname=name), seam, last, called)
+            stack.enter_context(created.connection)
+            return created
+
+        yield create
+
+
+def test_each_change_is_readable_once_and_erasures_wait_for_that(database):
+    old = database(0, 3, "purged")
+    new = database(2, 4)
+    purger = Purger(None, None, None, None)
+    assert new.ops() == []
+    assert "on another machine" in purger._purge(new.connection, [], None)[1]
+
+    def archive_meanwhile(percent):
+        sql.write(new.connection, 0, 1, Write(5, 1, 4, [], False, 0, [change(5, "call")]))
+
+    assert new.receive(old, on_progress=archive_meanwhile)
+    assert [each.called for each in new.changes()] == ["purged"] * 3 + ["call"] * 2
+    assert "on another machine" not in purger._purge(new.connection, [], None)[1]
+    assert not new.receive(old)
+
+
+def test_after_two_failovers_the_histories_join_in_order(database):
+    first = database(0, 2)
+    second = database(2, 4)
+    third = database(4, 6)
+    assert not third.receive(first)
+    assert third.receive(second)
+    assert third.receive(first)
+    assert third.ops() == [1, 2, 3, 4, 5, 6]
+    assert not is_awaited(third.connection)
+
+
+def test_a_database_that_was_never_filled_does_not_break_the_chain(database):
+    unfilled = database(2, 2)
+    unfilled.connection.execute("UPDATE partition_groups SET archived_op = 0; DELETE FROM connserver_seams")
+    new = database(2, 3)
+    assert new.receive(unfilled)
+    assert new.receive(database(0, 2))
+    assert new.ops() == [1, 2, 3]
+
+
+def test_only_a_history_that_leads_to_the_present_becomes_readable(database):
+    old = database(0, 2)
+    new = database(2, 4)
+    old.connection.execute("UPDATE partition_groups SET era = 2")
+    assert not new.receive(old)
+    old.connection.execute("UPDATE partition_groups SET era = 1; UPDATE cluster SET id = repeat('d', 16)")
+    assert not new.receive(old)
+    old.connection.execute("UPDATE cluster SET id = repeat('c', 16)")
+    clear_history(new.connection)
+    new.receive(old)
+    assert new.ops() == []
+
+
+def test_an_interrupted_handover_is_repeated_and_brings_the_newest_rows_that_fit(database):
+    old = database(0, 40)
+    new = database(39, 42)
+
+    def fail(percent):
+        raise OSError("the network is down")
+
+    with pytest.raises(StorageError):
+        new.receive(old, on_progress=fail)
+    assert new.receive(old, room=20 * ROW_BYTES)
+    assert new.ops() == [*range(24, 43)]
+    size = sum(segment.size for segment in read_segments(new.connection))
+    assert trim_history(new.connection, size / 2, 30, room=0)
+    assert new.ops() == [41, 42]
+
+
+@pytest.mark.parametrize(("former", "waited_s"), [("n1", HISTORY_WAIT_S), ("removed", 100)])
+def test_the_holder_waits_for_a_day_unless_the_machine_is_removed(database, tmp_path, former, waited_s):
+    new = database(2, 4)
+    config = configured(tmp_path)
+    watch = DiskWatch(config, Locations(config))
+    watch.dsn = new.dsn
+    now = int(time.time())
+    store_replacement(config, ArchiveReplacement(2, node="n2", since=now, former_holders=("n1",)))
+    assert offered_room(new.connection) is None
+    assert watch.check(now).database.is_history_awaited
+    assert offered_room(new.connection) > 0
+
+    store_replacement(config, ArchiveReplacement(2, node="n2", since=now, former_holders=(former,)))
+    usage = watch.check(now + waited_s).database
+    assert not usage.is_history_awaited
+    assert usage.history_since > START + 86_400
+    assert not new.connection.execute("SELECT FROM history").rowcount
