@@ -61,6 +61,11 @@ READ_NEW_GROUPS: Final = (
     "SELECT first_partition FROM partition_groups, cluster "
     "WHERE group_id >= cluster.partition_groups AND archived_op > 0"
 )
+IS_UNFILLED: Final = (
+    "SELECT group_id >= cluster.partition_groups AND archived_op = 0 FROM partition_groups, cluster "
+    "WHERE group_id = %s"
+)
+"""Whether a refill has entered a group from a split, which has not written its objects yet."""
 COUNT_KNOWN: Final = (
     "SELECT count(*) FROM (SELECT oid FROM objects WHERE oid = ANY(%(oids)s) "
     "UNION SELECT oid FROM newer WHERE oid = ANY(%(oids)s)) AS known"
@@ -330,6 +335,9 @@ class Snapshot:
             connection.execute("COMMIT")
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         row = connection.execute(READ_GROUP, (group,)).fetchone()
+        if connection.execute(IS_UNFILLED, (group,)).fetchone() == (True,):
+            # Unlike an initial group, it never was empty, so its log cannot be replayed onto this state.
+            raise StorageError(f"the database was replaced, and has yet to receive group {group}")
         self.comes_from: int | None = None
         if row is None:
             next_image = _next_groups(connection, group)

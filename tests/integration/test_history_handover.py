@@ -160,3 +160,10 @@ def test_the_holder_waits_for_a_day_unless_the_machine_is_removed(database, tmp_
     assert not usage.is_history_awaited
     assert usage.history_since > START + 86_400
     assert not new.connection.execute("SELECT FROM history").rowcount
+
+
+def test_a_group_from_a_split_does_not_load_as_empty_during_a_refill(database):
+    new = database(2, 2)
+    new.connection.execute(sql.INSERT_GROUP, (1, 2, 0, 32_768, 65_535, 0))
+    with pytest.raises(StorageError, match="has yet to receive group 1"):
+        sql.Snapshot(new.connection, new.dsn, 1)
