@@ -18,6 +18,7 @@ from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import Survey, survey
 from connserver.admin.host.checks.production_settings import cores_advice, useful_groups
 from connserver.admin.operations import Progress
+from connserver.admin.status import history_warning
 from connserver.cluster.outage import Outage
 from connserver.config import ClusterConfig, NodeConfig, node_ports, ranges
 from connserver.config.differences import listed
@@ -270,6 +271,15 @@ def _overwrite_warnings(deployment: Deployment) -> Iterator[str]:
             yield warning
 
 
+def _history_warnings(deployment: Deployment) -> Iterator[str]:
+    status = deployment.plans[deployment.roles.members[0]].server.cluster.status
+    for each in deployment.roles.newcomers:
+        if status is None or each.replaces is None or each.has_same_address:
+            continue
+        if warning := history_warning(status, each.replaces.name):
+            yield warning
+
+
 def _warnings(deployment: Deployment) -> Iterator[str]:
     roles = deployment.roles
     for node in roles.dead:
@@ -277,6 +287,7 @@ def _warnings(deployment: Deployment) -> Iterator[str]:
             yield f"{describe_nodes([node])} is down, and the game needs it. Start it, and keep its disk."
         else:
             yield f"{describe_nodes([node])} is down. Start it, or name an empty machine to replace it."
+    yield from _history_warnings(deployment)
     yield from _overwrite_warnings(deployment)
     if roles.size == 2:
         yield "with two machines, one has all game data, and its failure stops the game. Add a third."
