@@ -43,6 +43,13 @@ EXIT_QUERY_TIMEOUT_S = 1.5
 log = telemetry.get_logger(__name__)
 
 
+def _raise_failure(loading: asyncio.Task[None]) -> None:
+    """End the process (see `half_done`), which would otherwise seem to load forever."""
+    error = None if loading.cancelled() else loading.exception()
+    if error is not None and not isinstance(error, MemoryError):  # that has its own exit status
+        raise RuntimeError("the group's state could not be loaded") from error
+
+
 class WorkerState:
     """`backup` and `archiver` are None while no state is loaded. `problem`: why, for `cs-cluster status`.
 
@@ -170,6 +177,7 @@ class WorkerState:
         self.archiver = self.backup = None
         if self._task is None:
             self._task = self._loop.create_task(self._finish())
+            self._task.add_done_callback(_raise_failure)
 
     def routed(self) -> None:
         """Retry loading soon, because a route has changed."""

@@ -1,9 +1,11 @@
 """The embedded archive fails over without losing a call, also with a second failure during the switch."""
 
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 
+from partition.process.state_loading import StateLoader
 from tests.simulation.whole.archive_failover import FIRST, SILENCE_S, FailoverWorld
 
 pytestmark = pytest.mark.slow
@@ -61,3 +63,9 @@ def test_a_database_that_the_workers_need_is_not_given_up(tmp_path):
         world.power_on("n2", "n3")
         world.run_until(world.now + 5 * SILENCE_S)
     assert [*world.databases] == [FIRST.rank]
+
+
+def test_an_unexpected_error_while_loading_is_not_swallowed(tmp_path, monkeypatch):
+    monkeypatch.setattr(StateLoader, "_read_archive", Mock(side_effect=KeyError))
+    with pytest.raises(RuntimeError, match="could not be loaded"), FailoverWorld(1).playing(tmp_path):
+        pass

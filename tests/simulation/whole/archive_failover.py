@@ -42,7 +42,7 @@ class FailoverWorld(WholeWorld):
         return replace(super().draw_timing(rng), keeps_checkpoints=True, checkpoint_bytes=0)
 
     @contextmanager
-    def playing(self, folder, steps=60):
+    def playing(self, folder):
         """Start with trimmed logs. At the end, heal everything, and check all data and the archive."""
         patches = (
             (archive_choice, "SILENCE_S", SILENCE_S),
@@ -58,7 +58,7 @@ class FailoverWorld(WholeWorld):
             self.heal()
             self._supervise()
             self.run_until(2.0)
-            arrive(self, self.bots, steps)
+            arrive(self, self.bots, 60)
             self.until(
                 lambda: all(each.log.base for node in self.whole_nodes for each in node.set.replicas.values())
             )

@@ -48,6 +48,7 @@ class CommittedState:
         self.sent: dict[int, int] = {}
         self.had: dict[int, int] = {}
         self.archived_op = 0
+        self.first_archived: tuple[int, State] | None = None
         self.archived: State = {}
 
     def of_kind(self, kind: str) -> list[tuple[int, dict[str, Any]]]:
@@ -166,6 +167,11 @@ class WholeCheckers(Checkers):
         folded = self.folded[group]
         if op > folded.op:
             self.violation(f"g{group}: op {op} was archived, {folded.op} is committed")
+        if folded.first_archived is None:
+            folded.first_archived = folded.archived_op, dict(folded.archived)
+        if op < folded.archived_op:  # an isolated machine fills its own database with what it has
+            folded.archived_op, first_state = folded.first_archived
+            folded.archived = dict(first_state)
         for at in range(folded.archived_op + 1, op + 1):
             apply(folded.archived, folded.entries[at].images)
             if split_groups := self._split_groups(group, folded.entries[at]):
