@@ -37,6 +37,7 @@ _REPLY, _EVENT, _VOLATILE = int(OutputKind.REPLY), int(OutputKind.EVENT), int(Ou
 _BOUND, _CLOSE, _CONFIRM = int(OutputKind.BOUND), int(OutputKind.CLOSE), int(OutputKind.CONFIRM)
 _OTHER_NAME, _STATE, _FRAME = int(OutputKind.OTHER_NAME), int(OutputKind.STATE), int(OutputKind.FRAME)
 _INPUT_METHODS, _RECEIVED = int(OutputKind.INPUT_METHODS), int(OutputKind.RECEIVED)
+_DATAGRAM = int(OutputKind.DATAGRAM)
 _CALL, _HTTP = int(RequestKind.CALL), int(RequestKind.HTTP)
 _LOGGING_IN = ConnectionState.LOGGING_IN
 _NO_ACKS: dict[int, int] = {}
@@ -103,6 +104,8 @@ class Distribution:
                     self._volatile(targets, body)
                 elif kind == _RECEIVED:
                     self._inputs.receipts.received(link.group, targets, body)
+                elif kind == _DATAGRAM:
+                    self._datagram(targets[0], body)
                 elif kind == _INPUT_METHODS:
                     self._inputs.set_methods(link, body)
                 elif kind == _BOUND:
@@ -276,6 +279,12 @@ class Distribution:
             else:
                 writer.send_broadcast(broadcast)
         self._counts.payloads += len(targets)
+
+    def _datagram(self, number: int, body: bytes) -> None:
+        writer = self._writers.get(number)
+        if writer is not None and not writer.is_blocked:
+            writer.send(unpack_trusted(body))
+            self._counts.payloads += 1
 
     def _close(self, link: WorkerLink, number: int, closing: Closing) -> None:
         session = self._session_of(link, number)

@@ -10,6 +10,7 @@ Most are subclasses of `Part`, which games can also use for their own features (
 * `Ranked`: skill ratings and matchmaking, for rooms that derive from `RankedMatch`.
 * `Rounds`: lobbies with a host and a ready check. `RoomList`: a room browser. `Invitations`: private rooms
   with invitation codes.
+* `Relay`: carries Godot's own multiplayer between a host and its clients.
 * `Purchases`: in-app purchases.
 * `Recurring`: scheduled jobs. `Streak`: daily or weekly rewards. `Schedule`: the times for both.
 """
@@ -30,6 +31,7 @@ from connserver.parts.purchases.stores import Order, OrderingStore, Product, Ref
 from connserver.parts.ranked import Ranked, RankedMatch
 from connserver.parts.ranking import Ranking
 from connserver.parts.recurring import Recurring
+from connserver.parts.relay import Relay
 from connserver.parts.room_list import RoomList
 from connserver.parts.rounds import Rounds
 from connserver.parts.schedules import Schedule
@@ -62,6 +64,7 @@ __all__ = [
     "Ranking",
     "Recurring",
     "Refund",
+    "Relay",
     "RoomList",
     "Rounds",
     "Schedule",

@@ -639,6 +639,14 @@ class Room(ABC):
         Only the room's own methods can call it. It has no effect on other rooms.
         """
 
+    def _set_listed(self, is_listed: bool) -> None:
+        """For built-in parts: say whether matchmaking may find the handler's own room."""
+        raise NotImplementedError
+
+    def _send_datagram(self, session: int, peer: int, data: bytes) -> None:
+        """For built-in parts: send a `room.datagram`, which may be lost, to a session in the own room."""
+        raise NotImplementedError
+
     def _protect(self, privacy: int) -> None:
         """For built-in parts: raise the `Privacy` of the handler's own room."""
         raise NotImplementedError

@@ -22,10 +22,12 @@ from partition.kernel.handlers.effects import (
     BotAct,
     BotUpdate,
     RoomClose,
+    RoomDatagram,
     RoomInvite,
     RoomJoin,
     RoomProtect,
     RoomSend,
+    RoomSetListed,
     RoomStart,
     RoomUpdate,
 )
@@ -122,6 +124,12 @@ class RunRoom(Room):
     def invite(self, user: Target) -> None:
         self._context.require_own(self._name, "invite")
         self._context.add(RoomInvite(room=self._name, user=oid_of(user)))
+
+    def _set_listed(self, is_listed: bool) -> None:
+        self._context.add(RoomSetListed(room=self._name, is_listed=is_listed))
+
+    def _send_datagram(self, session: int, peer: int, data: bytes) -> None:
+        self._context.add(RoomDatagram(self._name, session, peer, data))
 
     def _protect(self, privacy: int) -> None:
         self._context.add(RoomProtect(room=self._name, privacy=int(privacy)))

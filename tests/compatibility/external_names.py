@@ -148,6 +148,7 @@ def _plugin_with_every_part() -> Plugin:
     parts.Purchases(plugin, "shop", catalog=catalog, stores=stores, deliver=prize, on_refund=prize)
     parts.Ranked(plugin, "ranked", rematches=1).room("arena")(type("Arena", (parts.RankedMatch,), {}))
     parts.Ranking(plugin, "ranking", season=daily, prize=prize, review_s=60)
+    parts.Relay(plugin, "relay")
     parts.Recurring(plugin, "recurring", daily, lambda ctx: None)
     parts.RoomList(plugin, "rooms", by="mode")
     parts.Streak(plugin, "streak", daily)

@@ -174,13 +174,6 @@ def in_background(coroutine: Any) -> Iterator[Future[None]]:
             loop.call_soon_threadsafe(task.cancel)
 
 
-def kill_node(cluster: Cluster, node: str) -> None:
-    pids = [pid for name, pid in cluster.named().items() if node in name]
-    assert len(pids) >= 3, "the node's gossip process, gateway and workers"
-    for pid in pids:
-        os.kill(pid, signal.SIGKILL)
-
-
 def stall_workers(cluster: Cluster, node: str) -> None:
     pids = [pid for name, pid in cluster.named().items() if name.startswith(f"w-{node}")]
     assert pids
@@ -220,7 +213,7 @@ def shop_through_failures(cluster: Cluster, market: Market, shopping: Future[Non
         if kill == 2:
             cluster.ask("backup", str(backup))
         stall_workers(cluster, cluster.primary(1 - kill % 2))
-        kill_node(cluster, node := cluster.primary(kill % 2))
+        cluster.kill_node(node := cluster.primary(kill % 2))
         print(f"killed {node} after {len(market.sales)} purchases, at {time.strftime('%X')}")
     shopping.result()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+import zlib
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
@@ -160,6 +161,7 @@ def every_part(provider: IdentityProvider) -> tuple[Plugin, list[object]]:
         ),
         parts.Presence(plugin, "contacts"),
         parts.Invitations(plugin, "friends", "party"),
+        parts.Relay(plugin, "relay"),
         parts.Recurring(plugin, "noon", weekly, lambda ctx: None),
     ]
 
@@ -191,6 +193,17 @@ def _prepare_mail(stage: Stage) -> None:
     stage.offer("token", stage.mail.code(confirmed), stage.mail.code(pending))
 
 
+def _prepare_relay(stage: Stage) -> None:
+    """A public match with a host and a client, and a private one."""
+    room = stage.gather("relay")
+    stage.do(stage.staff, "relay.connect", room=room, peer=1)
+    stage.do(stage.guest, "relay.connect", room=room, peer=2)
+    stage.offer("peer", 2, 3)
+    stage.offer("sizes", {"2": 5})
+    stage.offer("data", zlib.compress(b"hello"))
+    stage.offer("invitation", stage.do(stage.bystander, "relay.open")["invitation"])
+
+
 def _parts(folder: Path, provider: IdentityProvider) -> Stage:
     stage = Stage(every_part(provider)[0])
     _prepare_community(stage)
@@ -209,6 +222,7 @@ def _parts(folder: Path, provider: IdentityProvider) -> Stage:
     stage.offer("store", "steam", "kiosk")
     stage.offer("product", "gems")
     stage.offer("receipt", "kiosk-1")
+    _prepare_relay(stage)
     stage.gather("hall")
     return stage
 

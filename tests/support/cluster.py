@@ -293,6 +293,13 @@ class Cluster:
         """Kill the worker of a group's primary."""
         os.kill(self.pid(f"w-{self.primary(group)}-{group}"), signal.SIGKILL)
 
+    def kill_node(self, node: str) -> None:
+        """Kill all processes of a node. The supervisor restarts them."""
+        pids = [pid for name, pid in self.named().items() if node in name]
+        assert len(pids) >= 3, "the node's gossip process, gateway and workers"
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
+
     def serves(self) -> bool:
         """Whether a client's call succeeds now, at the first gateway that accepts connections."""
         for host, port in self.gateways:

@@ -88,6 +88,8 @@ class OutputKind(IntEnum):
     """This LOGIN has taken over its user's earlier place in the waiting line. The gateway resends it with the
     body's `arrived`. From `FeatureLevel.RESTORES` on.
     """
+    DATAGRAM = 12
+    """An event that the gateway drops for a slow client. From `FeatureLevel.RESTORES` on."""
 
 
 UNLOGGED_OUTPUTS: Final = frozenset(
@@ -97,6 +99,7 @@ UNLOGGED_OUTPUTS: Final = frozenset(
             OutputKind.VOLATILE,
             OutputKind.STATE,
             OutputKind.FRAME,
+            OutputKind.DATAGRAM,
             OutputKind.INPUT_METHODS,
             OutputKind.RECEIVED,
         ),

@@ -121,6 +121,8 @@ class Room(Struct):
     """Users who left while the plugin was detached: (id, name, is a bot)."""
     former: list[int] = field(default_factory=list)
     """Users who left after the room started, and may therefore rejoin."""
+    is_listed: bool = True
+    """Whether matchmaking is told of its free seats."""
     privacy: int = 0
     """A `Privacy`."""
     guests: list[int] = field(default_factory=list)

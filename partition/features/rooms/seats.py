@@ -12,6 +12,7 @@ from partition.features.rooms.pauses import Pauses
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.call_routing import CallRouter
+from partition.kernel.handlers.effects import RoomSetListed
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Join, Move, Report
 
@@ -34,6 +35,14 @@ class Seats:
         self._outcomes = outcomes
         self._router = router
         self._turn = turn
+        outcomes.handle(RoomSetListed, lambda effect, caller, request: self._set_listed(effect))
+
+    def _set_listed(self, effect: RoomSetListed) -> None:
+        room = self._rooms.get(effect.room)
+        if room is not None and room.is_listed != effect.is_listed:
+            room.is_listed = effect.is_listed
+            self._rooms.write(room)
+            self.report(room.name, room.search)
 
     def kind_of(self, room: Room) -> RoomKind | None:
         """The kind of a room; None while its plugin is not attached."""
@@ -68,6 +77,8 @@ class Seats:
                 and not (room.viewers or kind.declared.kept_s)
             ):
                 free = 0  # it would have ended, but has unfinished work
+            if room is not None and not room.is_listed:
+                free = 0
             self._router.send(
                 search,
                 Report(

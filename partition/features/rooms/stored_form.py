@@ -36,6 +36,7 @@ class StoredRoom(StoredRecord):
     privacy: int = 0
     guests: list[int] = field(default_factory=list)
     watched: int = 0
+    is_listed: bool = True
 
 
 def is_dormant(room: Room | StoredRoom) -> bool:

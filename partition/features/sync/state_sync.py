@@ -5,6 +5,7 @@ from __future__ import annotations
 from partition.features.core import Core
 from partition.features.sessions.initial_state_rates import InitialStateRates
 from partition.features.sessions.user_states import UserStates
+from partition.features.sync.datagrams import Datagrams
 from partition.features.sync.following import FollowedFields
 from partition.features.sync.publishing import Publishing, TickUpdates
 from partition.features.sync.room_states import RoomStates
@@ -19,6 +20,7 @@ class StateSync:
     def __init__(self, core: Core) -> None:
         rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
         self.room_values = RoomValues(rooms, outcomes, router, turn)
+        self.datagrams = Datagrams(rooms, outcomes, turn)
         self.views = Views(core.sessions, rooms, outcomes, router)
         self.followed_fields = FollowedFields(rooms, core.dispatcher, turn)
         self.room_states = RoomStates(rooms, core.dispatcher, turn)

@@ -71,6 +71,22 @@ class RoomProtect(Struct, frozen=True, kw_only=True):
     privacy: int
 
 
+class RoomSetListed(Struct, frozen=True, kw_only=True):
+    """Offers a room's free seats to matchmaking, or withdraws them."""
+
+    room: str
+    is_listed: bool
+
+
+class RoomDatagram(Struct, frozen=True):
+    """Data of `Relay` for one session in a room. `peer`: the client that sends or receives it."""
+
+    room: str
+    session: int
+    peer: int
+    data: bytes
+
+
 class RoomStart(Struct, frozen=True, kw_only=True):
     """`ctx.room().start()`: runs `on_start`."""
 
@@ -331,6 +347,8 @@ CallEffect: TypeAlias = (
     | RoomJoin
     | RoomInvite
     | RoomProtect
+    | RoomSetListed
+    | RoomDatagram
     | RoomStart
     | RoomClose
     | SetView
@@ -401,7 +419,9 @@ def memory_demand(effects: list[CallEffect], is_new: Callable[[SetTimer], bool])
     return demand if demand.written else None
 
 
-VOLATILE = frozenset({RoomUpdate, BotUpdate, SetView, SendToEntity, Launch, EmitEvent, WakeEntity})
+VOLATILE = frozenset(
+    {RoomUpdate, RoomDatagram, BotUpdate, SetView, SendToEntity, Launch, EmitEvent, WakeEntity}
+)
 """Effects that may be lost in a crash; a callback with no others has nothing to commit."""
 
 

@@ -231,7 +231,7 @@ func _process(_delta: float) -> void:
 	_session.emit_deferred()
 
 
-func _call(method: String, fields: Dictionary) -> Session.Calls.Call:
+func _call(method: String, fields: Dictionary, min_patience_ms := 0) -> Session.Calls.Call:
 	var invalid := _check(method, fields, _link.message_bytes)
 	if invalid:
 		var refused := Session.Calls.Call.new({msg = method}, 0)
@@ -239,7 +239,8 @@ func _call(method: String, fields: Dictionary) -> Session.Calls.Call:
 		return refused
 	if not _session.calls.all:
 		_link.silence.check_soon(_link.now)
-	var call := _session.begin(method, fields, _link.now + int(patience_s * 1000))
+	var patience_ms := maxi(min_patience_ms, int(patience_s * 1000))
+	var call := _session.begin(method, fields, _link.now + patience_ms)
 	_link.send_due()
 	return call
 

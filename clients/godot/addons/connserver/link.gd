@@ -18,6 +18,8 @@ var state := State.CLOSED
 var user := ""
 var now := 0  # excludes time spent paused or suspended
 var message_bytes := 65536
+var messages_per_s := 200
+var bytes_per_s := 65536
 var silence := Silence.new()
 var clock := Clock.new()
 var is_dev := false  # the gateway belongs to `cs-cluster dev`
@@ -402,6 +404,8 @@ func _received(message: Dictionary) -> void:
 		_reply(message)
 	elif msg == "room.rejected":
 		_session.input_rejected(message)
+	elif msg == "room.datagram":
+		_session.datagram_received(message)
 	elif msg == "session.gap":
 		_session.events.skip(int(message.from), int(message.to), "gone")
 	elif msg == "session.shared":
@@ -450,7 +454,10 @@ func _reply(reply: Dictionary) -> void:
 			_hello_at = NAN
 		_connection.wake_bytes = int(reply.get("wake_bytes", _connection.wake_bytes))
 		silence.keepalive_ms = int(reply.get("keepalive_ms", silence.keepalive_ms))
-		message_bytes = int(reply.get("limits", {}).get("message_bytes", message_bytes))
+		var limits: Dictionary = reply.get("limits", {})
+		message_bytes = int(limits.get("message_bytes", message_bytes))
+		messages_per_s = int(limits.get("messages_per_s", messages_per_s))
+		bytes_per_s = int(limits.get("bytes_per_s", bytes_per_s))
 	elif reply.msg in ["login", "session.resume"] and state == State.ENTERING:
 		_login_reply(reply)
 	elif reply.msg == "logout" and state == State.LEAVING:

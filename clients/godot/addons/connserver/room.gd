@@ -25,6 +25,7 @@ signal events_missed(first: int, last: int, cause: String)
 ## plugin), [code]left[/code] (by the application), [code]lost[/code] (with an expired session), or
 ## the error that ended the session.
 signal left(why: String)
+signal _datagram_received(peer: int, data: PackedByteArray)
 
 const Constants := preload("constants.gd")
 const Events := preload("events.gd")

@@ -176,6 +176,12 @@ func input_rejected(message: Dictionary) -> void:
 		target._inputs.rejected(message.method, message.error, message.reason)
 
 
+func datagram_received(message: Dictionary) -> void:
+	var target: ConnServerRoom = rooms.get(message.room)
+	if target:
+		target._datagram_received.emit(int(message.peer), Marshalls.base64_to_raw(message.data))
+
+
 # --- rooms ---
 
 

@@ -15,6 +15,7 @@ from tests.simulation.swarm.features.orders import Orders
 from tests.simulation.swarm.features.payments import Payments
 from tests.simulation.swarm.features.promises import Promises
 from tests.simulation.swarm.features.realm import Realm
+from tests.simulation.swarm.features.relays import Relays
 from tests.simulation.swarm.features.rooms import Rooms
 from tests.simulation.swarm.features.sessions import Sessions
 from tests.simulation.swarm.features.sieges import Sieges
@@ -41,6 +42,7 @@ FEATURES = (
     Updates,
     Community,
     Rooms,
+    Relays,
     Guilds,
     Villages,
     Sieges,

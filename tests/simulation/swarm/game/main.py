@@ -10,6 +10,7 @@ from . import (
     payments,
     promises,
     realm,
+    relays,
     rooms,
     sieges,
     trades,

@@ -354,3 +354,14 @@ def test_a_room_that_was_quiet_for_weeks_sends_its_full_time_once(earlier_update
             for compact_updates in (0, 1):
                 assert [gateway.update([reader], pawns(1), room=room)] == reader.read()
                 assert len(reader.sizes) == compact_updates
+
+
+def test_datagrams_for_a_blocked_client_are_dropped() -> None:
+    gateway = Gateway()
+    reader = Reader(gateway)
+    datagram: Any = {"msg": "room.datagram", "room": "relay:k3", "peer": 2, "data": b"abc"}
+    reader.protocol.pause_writing()
+    gateway.output(OutputKind.DATAGRAM, [reader], pack(datagram))
+    reader.protocol.resume_writing()
+    gateway.output(OutputKind.DATAGRAM, [reader], pack(datagram | {"peer": 3}))
+    assert [message["peer"] for message in reader.read()] == [3]

@@ -1,0 +1,102 @@
+extends RefCounted
+## Sends the datagrams of a peer's streams as inputs, within the gateway's rate limits.
+##
+## Above those limits the gateway stops reading, and everything would arrive later and later. With a
+## token bucket here, packets wait in their lanes instead, where unreliable ones expire.
+
+const Link := preload("../link.gd")
+const Stream := preload("stream.gd")
+const SHARE := 0.9  # of the limits; the rest is for the game's own calls
+const BURST_S := 0.5
+const MIN_INTERVAL_MS := 10  # faster frames share their datagrams
+const MAX_BATCH_BYTES := 16384  # as in connserver/parts/relay.py
+const MAX_ARGUMENT_BYTES := 3700  # what is left of an input after the longest room name
+const ENVELOPE_BYTES := 100
+const SIZE_BYTES := 18  # one entry of `sizes`
+
+var _link: Link
+var _room: ConnServerRoom
+var _id: int
+var _bytes := INF
+var _messages := INF
+var _flushed_at := 0
+var _has_warned := false
+
+
+func _init(link: Link, room: ConnServerRoom, id: int) -> void:
+	_link = link
+	_room = room
+	_id = id
+
+
+func is_due() -> bool:
+	return _link.now - _flushed_at >= MIN_INTERVAL_MS
+
+
+func flush(streams: Dictionary[int, Stream]) -> void:
+	_refill()
+	while _room._inputs._is_open and _has_tokens():
+		if not _send_round(streams):
+			break
+	for stream: Stream in streams.values():
+		var has_dropped := stream.lanes.drop_stale(_link.now)
+		if has_dropped and not _has_tokens():
+			_warn_once()
+
+
+func _refill() -> void:
+	var passed_s := (_link.now - _flushed_at) / 1000.0
+	_flushed_at = _link.now
+	_bytes = minf(_bytes + SHARE * passed_s * _link.bytes_per_s, BURST_S * _link.bytes_per_s)
+	_messages = minf(_messages + SHARE * passed_s * _link.messages_per_s, BURST_S * _link.messages_per_s)
+
+
+func _has_tokens() -> bool:
+	return _bytes > 0 and _messages > 0
+
+
+## Sends one datagram of each stream that has any. Returns whether there was one.
+func _send_round(streams: Dictionary[int, Stream]) -> bool:
+	var datagrams: Dictionary[int, PackedByteArray] = {}
+	for peer in streams:
+		var datagram := streams[peer].take_datagram(_link.now)
+		if datagram:
+			datagrams[peer] = datagram
+	if not datagrams:
+		return false
+	if _id == MultiplayerPeer.TARGET_PEER_SERVER:
+		_send_to_clients(datagrams.keys(), datagrams)
+	else:
+		var data := Marshalls.raw_to_base64(datagrams[MultiplayerPeer.TARGET_PEER_SERVER])
+		_send("relay.to_host", {peer = _id, data = data}, data.length())
+	return true
+
+
+func _send_to_clients(peers: Array, datagrams: Dictionary[int, PackedByteArray]) -> void:
+	var batch := PackedByteArray()
+	var sizes := {}
+	for peer: int in peers:
+		batch.append_array(datagrams[peer])
+		sizes[str(peer)] = datagrams[peer].size()
+	var data := Marshalls.raw_to_base64(batch.compress(FileAccess.COMPRESSION_DEFLATE))
+	var size := data.length() + SIZE_BYTES * peers.size()
+	if batch.size() <= MAX_BATCH_BYTES and size <= MAX_ARGUMENT_BYTES:
+		return _send("relay.to_clients", {sizes = sizes, data = data}, size)
+	var half := peers.size() >> 1  # a single datagram always fits
+	_send_to_clients(peers.slice(0, half), datagrams)
+	_send_to_clients(peers.slice(half), datagrams)
+
+
+func _send(method: String, arguments: Dictionary, size: int) -> void:
+	_room.input(method, arguments)
+	_bytes -= size + ENVELOPE_BYTES + _room.name.length()
+	_messages -= 1
+
+
+func _warn_once() -> void:
+	if _has_warned:
+		return
+	_has_warned = true
+	var setting := "bytes_per_s" if _bytes <= 0 else "messages_per_s"
+	var remedy := "synchronize less often, or raise [limits] %s in cluster.toml" % setting
+	push_warning("ConnServerPeer: unreliable packets are dropped at the rate limit; " + remedy)
