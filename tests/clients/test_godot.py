@@ -13,6 +13,7 @@ import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import brotli
 import pytest
@@ -20,7 +21,7 @@ import pytest
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.gdscript import write_gdscript
 from connserver.devtools.scaffold import Game, scaffold
-from tests.clients import netcode_vectors, world_scenarios
+from tests.clients import netcode_vectors, slow_lines, world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.godot import closing, engine, native
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
@@ -251,12 +252,33 @@ def test_freed_listeners_bytes_and_blocked_storage() -> None:
     play(story, {})
 
 
-def test_unreferenced_rooms_report_their_end_and_a_slow_line_gets_more_time() -> None:
+def test_unreferenced_rooms_report_their_end() -> None:
     async def story(driver: InJavaScript, _: list[str]) -> None:
         result = await driver.do({"do": "run", "file": "res://endings.gd"})
-        assert result["ok"] == {"left": ["closed", "kicked"], "slow_line_ms": 10_000}
+        assert result["ok"] == {"left": ["closed", "kicked"]}
 
     play(story, {})
+
+
+def test_slow_lines() -> None:
+    link = "addons/connserver/link.gd"
+    files = DRIVER | {
+        "driver.gd": DRIVER["slow_line.gd"],
+        "addons/connserver/native_socket.gd": DRIVER["fake_socket.gd"],
+        link: DRIVER[link].replace(b"Time.get_ticks_msec()", b'int(Engine.get_meta("ms"))'),
+    }
+    with native.started(engine.with_class_list(files), "--no-header") as godot:
+
+        def exchange(frame: dict[str, Any]) -> Any:
+            assert godot.stdout is not None
+            print(json.dumps(frame), file=godot.stdin, flush=True)
+            line = godot.stdout.readline()
+            assert line.startswith("{"), line
+            return json.loads(line)
+
+        for scenario in slow_lines.SCENARIOS:
+            exchange({})
+            scenario(slow_lines.Line(exchange))
 
 
 def test_the_editor_imports_the_project_without_warnings() -> None:

@@ -1,5 +1,5 @@
 extends RefCounted
-## How rooms end that the game holds no reference to, and when a slow connection is given up.
+## How rooms end that the game holds no reference to.
 
 var _heard: Array[String] = []
 
@@ -12,11 +12,8 @@ func run() -> Dictionary:
 	client._session.emit_deferred()
 	client._session.end("kicked", "")
 	client._session.emit_deferred()
-	client._link._sample_clock(ConnServerShared.clock.call() - 4, 5000.0, {})
-	client._link.silence.heard(0, true, false)
-	var slow_line_ms: int = client._link.silence._limit
 	client.free()
-	return {left = _heard, slow_line_ms = slow_line_ms}
+	return {left = _heard}
 
 
 func _add_room(client: ConnServerClient, room_name: String) -> void:

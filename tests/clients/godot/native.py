@@ -32,7 +32,7 @@ def started(files: dict[str, bytes], *options: str) -> Iterator[subprocess.Popen
         with subprocess.Popen(
             [program, "--headless", "--path", str(project), *options],
             env=os.environ | folders,
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

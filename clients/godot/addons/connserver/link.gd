@@ -128,6 +128,8 @@ func _serve(connection: Connection) -> void:
 	if connection.has_heard:
 		connection.has_heard = false
 		_heard()
+		if silence.round_trip.needs_ping(now):
+			_ping()
 	if connection.failure:
 		_lost(connection.failure, connection.close_code)
 	elif state == State.LEAVING and now >= _next_at:
@@ -202,6 +204,7 @@ func _enter() -> void:
 	_set_state(State.ENTERING)
 	_heard()
 	_requests.clear()
+	silence.round_trip.pings.clear()
 	_hello_at = ConnServerShared.clock.call()
 	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000, build = _client.build}
 	if _client.waiting.has_connections():
@@ -257,10 +260,29 @@ func _heard() -> void:
 
 
 func _check_silence() -> void:
-	var abandoned := silence.check(now)
+	var abandoned := silence.check(now, _unseen_upload_bytes())
 	if abandoned:
 		_lost(abandoned)
-	elif state == State.READY:
+	else:
+		_ping()
+
+
+## How much of an unanswered call may be on its way without the gateway seeing any of it.
+func _unseen_upload_bytes() -> int:
+	if state != State.READY:
+		return 0
+	var largest := 0
+	for call in _session.calls.in_flight():
+		var size := Connection.encode(call.message).to_utf8_buffer().size()
+		if call.sends < 2:  # only a failed attempt suggests a proxy that holds back whole messages
+			size = mini(size, Constants.TLS_RECORD_BYTES)
+		largest = maxi(largest, size)
+	return largest
+
+
+func _ping() -> void:
+	if state == State.READY:
+		silence.round_trip.pings.append(now)
 		_connection.send({msg = "ping"})
 
 
@@ -446,6 +468,8 @@ func _reply(reply: Dictionary) -> void:
 		_requests.erase(reply.id)
 		if answered.is_valid():  # the world that asked may have been freed
 			answered.call(reply)
+	elif reply.msg == "ping" and not "id" in reply:
+		silence.round_trip.ping_answered(now)
 	elif reply.msg == "hello":
 		if not is_nan(_hello_at):
 			is_dev = reply.get("dev", false)
@@ -475,4 +499,4 @@ func _sample_clock(sent_at: float, server_time: float, reply: Dictionary) -> voi
 		clock.unix_offset = reply.get("unix_offset", 0.0)
 		var received_at: float = ConnServerShared.clock.call()
 		clock.sample(sent_at, server_time, received_at)
-		silence.latest_rtt_ms = roundi((received_at - sent_at) * 1000)
+		silence.round_trip.measure((received_at - sent_at) * 1000, now)

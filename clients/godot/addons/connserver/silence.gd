@@ -2,6 +2,7 @@ extends RefCounted
 ## Detects a dead connection from the gateway's silence. Times are in milliseconds.
 
 const Constants := preload("constants.gd")
+const RoundTrip := preload("round_trip.gd")
 const PATIENT_MS := 10000
 const CHECKS := 3  # silent checks before failing over; the earlier ones send a ping
 
@@ -11,7 +12,7 @@ var keepalive_ms := 30000
 var abandoned := 0
 ## When the last message other than a heartbeat arrived.
 var last_traffic_at := 0
-var latest_rtt_ms := 0
+var round_trip := RoundTrip.new()
 ## Whether the gateway has sent `login.waiting` for the pending login or resume.
 var is_in_line := false
 
@@ -26,9 +27,9 @@ var _checks := 0  # silent checks since the last message
 func heard(now: int, is_live: bool, is_idle: bool) -> void:
 	_limit = Constants.LIVE_SILENCE_MS if is_live else Constants.SILENCE_MS
 	# On a slow line, each check waits for a round trip, or no ping could be answered in time.
-	_limit = clampi(CHECKS * latest_rtt_ms, _limit, PATIENT_MS)
+	_limit = maxi(_limit, CHECKS * round_trip.ms)
 	if abandoned >= gateways:  # if every gateway timed out, the network may be slow
-		_limit = PATIENT_MS
+		_limit = maxi(_limit, PATIENT_MS)
 	if is_in_line:
 		_limit = Constants.LINE_SILENCE_MS
 	_checks = 0
@@ -52,10 +53,15 @@ func is_due(now: int) -> bool:
 
 ## Counts a silent check. Returns why to abandon the gateway, or an empty string to ping it. Checks
 ## are counted instead of elapsed time, because the engine may have been paused.
-func check(now: int) -> String:
+## [param upload_bytes]: how much may have to arrive before the gateway notices an upload.
+func check(now: int, upload_bytes: int) -> String:
 	_checks += 1
-	_check_at = now + _limit / CHECKS
+	var step_ms := _limit / CHECKS
+	_check_at = now + step_ms
 	if _checks < CHECKS:
 		return ""
+	var waited_s := (_checks - (CHECKS - 1)) * step_ms / 1000.0
+	if upload_bytes > waited_s * Constants.UPLOAD_BYTES_PER_S:
+		return ""
 	abandoned += 1
-	return "no answer for %s s" % (_limit / 1000.0)
+	return "no answer for %s s" % snappedf(_checks * step_ms / 1000.0, 0.1)
