@@ -24,7 +24,6 @@ class Relays(Feature):
         """Peer IDs by room and session token."""
         for player in self.run.players:
             player.listeners.append(partial(self._on_event, player))
-        for player in self.run.players[:4]:
             player.join("relay")
 
     @action(8)
