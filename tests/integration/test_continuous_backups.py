@@ -72,6 +72,13 @@ def mint(cluster, job):
         wait_until_archived(admin, dsn)
 
 
+def run_later(cluster, job, now):
+    """Real runs are ten seconds apart, so the job expects `status` to show earlier commits as archived."""
+    commit = cluster.status()["groups"][0]["commit"]
+    wait_for("the archiver's report", lambda: cluster.status()["groups"][0]["archived"] >= commit)
+    return job.run(now)
+
+
 def check(job, source=None):
     repository = open_repository(job.config.backup.copy_to if source is None else source, job.config)
     return verify_repository(repository, repository.catalog(), Mock())
@@ -122,18 +129,18 @@ def test_a_damaged_step_spares_its_copy_and_causes_a_new_full_backup(cluster, tm
 def test_the_alert_follows_the_age_of_the_data_at_the_remote(cluster, tmp_path):
     now = time.time() // 3_600 * 3_600 + 3_600  # the remote is not listed again within this hour
     job = new_job(cluster, tmp_path).run(now)
-    assert not job.run(now + 1_000).problem and job.progress.offsite_until == now + 1_000
+    assert not run_later(cluster, job, now + 1_000).problem and job.progress.offsite_until == now + 1_000
     before = coins(job)
     remote = tmp_path / "remote"
     remote.rename(tmp_path / "away")
     remote.write_text("not a directory")
     mint(cluster, job)
-    assert not job.run(now + 1_010).problem
-    assert "at plain: is more than 5 minutes old" in job.run(now + 1_310).problem
+    assert not run_later(cluster, job, now + 1_010).problem
+    assert "at plain: is more than 5 minutes old" in run_later(cluster, job, now + 1_310).problem
     assert (job.progress.local_until, job.progress.offsite_until) == (now + 1_310, now + 1_000)
     remote.unlink()
     (tmp_path / "away").rename(remote)
-    assert not job.run(now + 1_320).problem and coins(job) == before + 1
+    assert not run_later(cluster, job, now + 1_320).problem and coins(job) == before + 1
 
 
 def test_neither_a_copy_nor_an_upgrade_starts_frequent_uploads(cluster, tmp_path):

@@ -7,7 +7,6 @@ import shutil
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
@@ -22,7 +21,7 @@ from connserver.admin.host.checks.prerequisites import unused_budget
 from connserver.admin.host.deletions import deletions
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Cause, Image
-from connserver.config import ClusterConfig, Locations, Overrides, StorageConfig, load_cluster
+from connserver.config import Locations
 from connserver.errors import ClusterError, ConfigError
 from connserver.storage.connection import connect, major_version
 from connserver.storage.dump_programs import programs_for_server
@@ -43,6 +42,7 @@ from partition.archive.history import HistoryExpiry
 from partition.archive.outcomes import Write
 from partition.kernel.handlers.causes import new_action
 from tests.support.recorded import reading
+from tests.support.storage_config import configured
 
 pytestmark = pytest.mark.integration
 
@@ -151,13 +151,6 @@ def test_a_backup_has_all_segments_or_none(archive: Archive, tmp_path: Path, row
     backup = open_backup(file, tmp_path, "demo", print)
     load_as(archive.dsn, backup, name="demo", groups=1, cluster_id=ID, on_progress=print)
     assert archive.connection.execute("SELECT count(*) FROM history").fetchone() == (rows,)
-
-
-def configured(folder: Path, text: str = "", **storage) -> ClusterConfig:
-    nodes = '[[nodes]]\nname = "n1"\ngateways = ["127.0.0.1:9000"]\n'
-    (folder / "cluster.toml").write_text(f'[cluster]\nname = "demo"\n{nodes}{text}')
-    config = load_cluster(folder / "cluster.toml", flags=Overrides(state_dir=folder))
-    return replace(config, storage=StorageConfig(**{"history_days": 30} | storage))
 
 
 def test_a_budget_needs_consent_only_if_it_deletes_something(archive: Archive, tmp_path: Path) -> None:

@@ -24,8 +24,8 @@ from partition.archive import sql
 from partition.archive.outcomes import Write
 from partition.archive.purge import Purger
 from partition.kernel.handlers.causes import new_action
-from tests.integration.test_history_budget import configured
 from tests.support.recorded import reading
+from tests.support.storage_config import configured
 
 pytestmark = pytest.mark.integration
 
