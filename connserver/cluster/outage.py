@@ -98,7 +98,8 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
     if not has_state and holder and holder not in living:
         return Outage(
             f"only the database on {holder} has all data of group {group.id}",
-            f"{_start([holder])}. If its disk is lost, go back to a backup with `cs-cluster restore`",
+            f"{_start([holder])}. If its disk is lost, give the other machines five minutes to load any "
+            "checkpoints, and only then go back to a backup with `cs-cluster restore`",
             needed_nodes=(holder,),
         )
     if not has_state and status.storage.state == "down":

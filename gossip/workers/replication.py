@@ -318,6 +318,7 @@ class Replication:
             is_trimmed=replica.log.base > 0,
             keeps_checkpoint=timing.keeps_checkpoints,
             base=replica.log.base,
+            head=replica.log.head,
             is_log_long=replica.log.payload_bytes >= long_bytes,
         )
 

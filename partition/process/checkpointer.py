@@ -66,6 +66,7 @@ class Checkpointer:
         self._is_outdated = True
         """A checkpoint of an earlier process counts as outdated, because its age and plugins are unknown."""
         self._now = 0.0
+        self._log_head = 0
         self._is_busy = False
         self._may_have_files = True
         self._intact: tuple[int, ...] | None = None
@@ -73,13 +74,17 @@ class Checkpointer:
         self._verified: tuple[int, ...] | None = None
         """That of the last file that it has tried to verify."""
 
+    def loadable(self) -> list[Checkpoint]:
+        """The checkpoints that the log reaches. If the log was lost, only the archive has what followed."""
+        return [each for each in stored_checkpoints(self._node_dir, self._group) if each.op <= self._log_head]
+
     def mark_outdated(self) -> None:
         """Have a checkpoint that is always kept renewed soon."""
         self._is_outdated = True
 
     def update(self, role: Role, take_snapshot: TakeSnapshot | None, now: float) -> None:
         """Call this about once a second. `take_snapshot` is None while no state of this era is loaded."""
-        self._now = now
+        self._now, self._log_head = now, role.head
         if self._is_busy:
             return
         stored = stored_checkpoints(self._node_dir, self._group) if self._may_have_files else []

@@ -18,7 +18,6 @@ from connserver.cluster.states import ArchiveStateName
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
 from connserver.errors import AwaitingSplit, PluginLoadError, StorageError
-from connserver.storage.checkpoints import stored_checkpoints
 from connserver.storage.eras import archived_group
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.replacement import stored_replacement
@@ -98,6 +97,7 @@ class WorkerState:
         self._task: asyncio.Task[None] | None = None
         self.reclaimer = Reclaimer(loop, lambda: self.backup, memory)
         self._progress = LoadProgress(loop.time, on_waiting)
+        self.checkpointer = Checkpointer(node_dir, group)
         self._loader = StateLoader(
             loop=loop,
             context=context,
@@ -110,10 +110,9 @@ class WorkerState:
             on_prepared=self._prepare,
             split_again=split_again,
             on_progress=self._progress.advance,
-            checkpoints=lambda: stored_checkpoints(node_dir, group),
+            checkpoints=self.checkpointer.loadable,
         )
-        self.checkpointer = Checkpointer(node_dir, group)
-        self._plugin_set: list[Image] = []
+        self._checkpointed_setup: list[Image] = []
 
     def protect(self, role: Role) -> None:
         """Keep the checkpoint up to date, and follow a replacement of the database."""
@@ -123,15 +122,18 @@ class WorkerState:
             if self.archiver is not None:
                 self.archiver.wake()
         if role.keeps_checkpoint and self.backup is not None:
-            self._follow_plugin_set(self.backup.store)
+            self._follow_setup(self.backup)
         is_loaded = self.backup is not None and self.backup.era == role.era
         self.checkpointer.update(role, self._snapshot if is_loaded else None, self._loop.time())
 
-    def _follow_plugin_set(self, store: Store) -> None:
-        """A start from a checkpoint first loads its plugins, and replaced ones may no longer be loadable."""
-        plugin_set = list(store.images(PLUGIN_SET_KIND))
-        if plugin_set != self._plugin_set:
-            self._plugin_set = plugin_set
+    def _follow_setup(self, backup: Backup) -> None:
+        """Renew the checkpoint after a change of plugins or groups.
+
+        A start from an older one would load plugins that may no longer work, or another group's objects.
+        """
+        setup = [*backup.store.images(PLUGIN_SET_KIND), *backup.store.images(GROUPS)]
+        if setup != self._checkpointed_setup and not backup.split_off:
+            self._checkpointed_setup = setup
             self.checkpointer.mark_outdated()
 
     async def protect_before_exit(self, role: Role) -> None:

@@ -58,7 +58,7 @@ class Role(Row, tag=31):
     * `needs_checkpoint`: the archive cannot restore the group.
     * `is_trimmed`: the log alone cannot restore it.
     * `keeps_checkpoint`: the log is trimmed only up to the node's checkpoint, so one is always needed.
-    * `base`: the op up to which the log is trimmed.
+    * `base`, `head`: the op up to which the log is trimmed, and its last op.
     * `is_log_long`: the log is long enough to justify a newer checkpoint.
 
     A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
@@ -81,6 +81,7 @@ class Role(Row, tag=31):
     is_trimmed: bool = False
     keeps_checkpoint: bool = False
     base: int = 0
+    head: int = 0
     is_log_long: bool = False
 
 

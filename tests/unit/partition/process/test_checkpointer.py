@@ -73,6 +73,15 @@ def test_a_failed_renewal_is_reported_and_gives_up_only_a_useless_checkpoint(tmp
     assert worker.keep(RETRY_S, base=51) == ["0-1-90"] and not worker.checkpointer.error
 
 
+@pytest.mark.parametrize(("head", "ops"), [(0, []), (89, [50]), (90, [50, 90])])
+def test_a_checkpoint_is_loaded_only_if_the_log_reaches_it(tmp_path, head, ops):
+    Worker(tmp_path).keep()
+    Worker(tmp_path, applied=90).keep(5)
+    starting = Worker(tmp_path)
+    starting.keep(is_loaded=False, head=head)
+    assert [each.op for each in starting.checkpointer.loadable()] == ops
+
+
 def test_one_checkpoint_lasts_until_the_archive_has_a_later_op(tmp_path):
     worker = Worker(tmp_path)
     assert worker.run(DELAY_S - 1) == worker.run(5, needed=False) == []
