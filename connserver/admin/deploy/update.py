@@ -22,7 +22,7 @@ from connserver.errors import ClusterError
 
 RESTARTS_ITSELF: Final = (
     "A machine that has lost its connection starts the game by itself, with the previous version unless the "
-    "new one already serves"
+    "new one already serves. The machines may run different versions until the next deploy"
 )
 
 
