@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from connserver.protocol.ids import split_base_op
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.history_segments import FIRST_NUMBER, TRIM_LOCK, create_segment, segment_names
 from connserver.storage.ranges import bigint_ranges
@@ -92,11 +93,11 @@ def give_up_wait(connection: BoundedConnection) -> None:
     """End the wait without the earlier history. Raises LockNotAvailable during a handover."""
     with connection.transaction():
         connection.execute("SELECT pg_advisory_xact_lock(%s)", (TRIM_LOCK,))
+        connection.execute(DROP)  # waits for a group's first write, whose rows would be missed otherwise
         # These rows come from the log, which still names the users whom the former database has purged.
         for group in read_groups(connection):
             for low, high in group.id_ranges:
                 connection.execute(DELETE_UNREADABLE, (low, high, group.since))
-        connection.execute(DROP)
 
 
 def record_seam(connection: BoundedConnection, group: int, op: int) -> None:
@@ -117,7 +118,7 @@ def offer_room(connection: BoundedConnection, size: float) -> None:
 
 def offered_room(connection: BoundedConnection) -> float | None:
     """Return the bytes of `offer_room`, or None until the database is filled and measured."""
-    if not all(group.op for group in read_groups(connection)):
+    if any(group.op in (0, split_base_op(group.group)) for group in read_groups(connection)):
         return None
     sizes = [size for (size,) in connection.execute("SELECT room FROM connserver_seams")]
     if None in sizes:

@@ -20,6 +20,7 @@ from connserver.util.files import make_directory, replace_file
 FILE: Final = "generation"
 SET_ASIDE_PREFIX: Final = "replaced-"
 SETTLED_FILE: Final = "settled"
+HANDED_OVER_FILE: Final = "handed-over"
 
 
 def stored_generation(storage: Path) -> int:
@@ -68,6 +69,17 @@ def storage_in(folder: Path, cluster: str) -> Path:
 def mark_settled(folder: Path) -> None:
     """Record that the history of a database was handed over or given up. Later erasures have missed it."""
     replace_file(folder / SETTLED_FILE, "")
+
+
+def mark_handed_over(folder: Path) -> None:
+    """Settle a database whose history the current one has received."""
+    mark_settled(folder)
+    replace_file(folder / HANDED_OVER_FILE, "")
+
+
+def is_handed_over(folder: Path) -> bool:
+    """Whether another database is known to have received the history of a result of `set_aside`."""
+    return (folder / HANDED_OVER_FILE).exists()
 
 
 def is_settled(folder: Path) -> bool:

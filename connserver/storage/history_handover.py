@@ -12,7 +12,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from psycopg.errors import LockNotAvailable
+from psycopg.errors import DataCorrupted, IndexCorrupted, LockNotAvailable
 
 from connserver.errors import StorageError
 from connserver.storage import awaited_history
@@ -36,6 +36,8 @@ SELECT extract(epoch FROM max(second))::float8 FROM (
 """
 ESTIMATE_MARGIN: Final = 0.9
 """ROW_BYTES omits the unused space in pages."""
+DAMAGE: Final = (DataCorrupted, IndexCorrupted)
+READ_EVERY_VALUE: Final = "SELECT sum(length(record_send(history))) FROM history"
 DELETE_OVERLAP: Final = "DELETE FROM history WHERE oid BETWEEN %s AND %s AND op <= %s"
 MOVE_START: Final = """
 UPDATE history_groups SET since = to_timestamp(%s)
@@ -76,6 +78,21 @@ def hand_over(source_dsn: str, target_dsn: str, room: float, on_progress: Callab
                 target.execute(MOVE_START, (max(group.since, start), seams[group.group].since, *partitions))
             awaited_history.inherit_wait(source, target)
     return True
+
+
+def is_source_damaged(source_dsn: str, error: StorageError) -> bool:
+    """Whether `hand_over` has failed for good. Its error does not say which database has a damaged page."""
+    if not isinstance(error.__context__, DAMAGE):
+        return False
+    with connect(source_dsn, "handover", BOUNDS) as source, storage_errors(source_dsn):
+        try:
+            source.execute("TABLE cluster")
+            read_groups(source)
+            read_segments(source)
+            source.execute(READ_EVERY_VALUE)
+        except DAMAGE:
+            return True
+    return False
 
 
 def _reaches(group: GroupHistory, seam: Seam | None) -> bool:

@@ -17,6 +17,7 @@ from typing import Final
 import psycopg
 
 from connserver.errors import StorageError
+from connserver.storage.awaited_history import give_up_wait, is_awaited
 from connserver.storage.change_log import drop_change_log
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.schema import VERSION_TABLE, ensure_schema
@@ -56,6 +57,7 @@ def relocate(source_dsn: str, target_dsn: str, level: int, show: Callable[[str],
         with connect(target_dsn, "move", BOUNDS) as target, storage_errors(target_dsn):
             _check_target(source, target, cluster_id, describe_dsn(target_dsn), is_fenced=is_fenced)
             if not is_fenced:
+                _end_wait(source, target)
                 tables = own_tables(source)
                 del tables[VERSION_TABLE]
                 _begin_fence(source, tables)
@@ -80,6 +82,18 @@ def _check_target(
     query = f"SELECT version_num FROM {VERSION_TABLE}"
     if source.execute(query).fetchone() != target.execute(query).fetchone():
         raise StorageError(f"PostgreSQL ({where}) has tables of another release; use an empty database")
+
+
+def _end_wait(source: BoundedConnection, target: BoundedConnection) -> None:
+    """Give up an awaited history unless the target has inherited the wait, which guards unpurged rows."""
+    if not is_awaited(source) or is_awaited(target):
+        return
+    try:
+        give_up_wait(source)
+    except psycopg.errors.LockNotAvailable:
+        raise StorageError(
+            "the earlier change history is being copied; try again when it has arrived"
+        ) from None
 
 
 def _positions(connection: BoundedConnection) -> Positions:

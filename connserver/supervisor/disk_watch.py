@@ -143,15 +143,14 @@ class DiskWatch:
 
     def _await_history(self, connection: BoundedConnection, room: float, now: float) -> bool:
         """Return whether the history of a former holder may still arrive, and tell it how much fits."""
-        from connserver.storage.awaited_history import give_up_wait, is_awaited, offer_room, read_groups
+        from connserver.storage.awaited_history import give_up_wait, is_awaited, offer_room
 
         if not is_awaited(connection):
             return False
         archive = stored_replacement(self._config)
         has_source = any(node.name in archive.former_holders for node in self._config.nodes)
         is_in_time = now < archive.since + HISTORY_WAIT_S
-        has_gap = any(group.since > 0 for group in read_groups(connection))  # a young log has everything
-        if has_source and is_in_time and has_gap and self._config.storage.history_days:
+        if has_source and is_in_time and self._config.storage.history_days:
             offer_room(connection, room)
             return True
         give_up_wait(connection)

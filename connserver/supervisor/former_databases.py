@@ -13,9 +13,15 @@ from connserver.errors import DatabaseUnreachable, StorageError
 from connserver.storage import awaited_history
 from connserver.storage.connection import connect, storage_errors
 from connserver.storage.embedded import EmbeddedPostgres, Stage
-from connserver.storage.generations import is_settled, mark_settled, set_aside_databases, storage_in
+from connserver.storage.generations import (
+    is_settled,
+    mark_handed_over,
+    mark_settled,
+    set_aside_databases,
+    storage_in,
+)
 from connserver.storage.history_files import MARKER
-from connserver.storage.history_handover import hand_over
+from connserver.storage.history_handover import hand_over, is_source_damaged
 from connserver.storage.history_segments import BOUNDS
 from connserver.storage.lock import StateLock
 from connserver.supervisor.storage_loop import POLL_INTERVAL_S, STOP_TIMEOUT_S
@@ -110,9 +116,20 @@ class FormerDatabases:
                 server.stop(STOP_TIMEOUT_S)
 
     def _copy(self, folder: Path, dsn: str, room: float) -> None:
-        if hand_over(dsn, self._dsn, room, lambda percent: log.info("history.handing_over", percent=percent)):
-            log.info("history.handed_over", folder=str(folder))
+        def report(percent: int) -> None:
+            log.info("history.handing_over", percent=percent)
+
+        try:
+            is_accepted = hand_over(dsn, self._dsn, room, report)
+        except StorageError as error:
+            if not is_source_damaged(dsn, error):
+                raise
+            log.warning("history.not_handed_over", reason=f"the database in {folder} has a damaged page")
             mark_settled(folder)
+            return
+        if is_accepted:
+            log.info("history.handed_over", folder=str(folder))
+            mark_handed_over(folder)
         else:
             reason = f"the current history does not continue that in {folder}"
             log.warning("history.not_handed_over", reason=reason)

@@ -23,6 +23,8 @@ def history_alerts(cluster: ClusterState, archive: ArchiveReplacement, unix_time
     sources = [node for node in archive.former_holders if node in cluster.states]
     if database and database.is_history_awaited and sources:
         step = f"It is being copied; see `cs-cluster logs --process storage` on {' and '.join(sources)}"
+        if len(archive.former_holders) == 1:
+            step += ". If that keeps failing, give it up: move storage/replaced-* out of the state directory"
         if absent := [node for node in sources if node not in cluster.alive]:
             deadline = _format(archive.since + HISTORY_WAIT_S)
             step = f"Start {' and '.join(absent)} with its disk before {deadline}, and it is copied back"

@@ -69,7 +69,10 @@ def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Ste
             )
         )
     if _may_have_history(cluster, name):
-        text = f"the change history has yet to arrive; see `cs-cluster logs --process storage` on {name}"
+        text = (
+            f"the change history has yet to arrive; see `cs-cluster logs --process storage` on {name}, or "
+            f"stop {name} to give that history up"
+        )
         return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
     record = OperationRecord(kind, name, 2, 2, f"removing {name} from the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.

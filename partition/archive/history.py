@@ -21,7 +21,7 @@ from psycopg.errors import LockNotAvailable
 
 from connserver.cluster.messages import Cause
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
-from connserver.protocol.ids import to_bigint
+from connserver.protocol.ids import split_base_op, to_bigint
 from connserver.protocol.records import pack_record
 from connserver.storage.awaited_history import is_awaited, record_seam
 from connserver.storage.connection import BoundedConnection
@@ -44,6 +44,7 @@ ON CONFLICT (group_id) DO UPDATE SET op = excluded.op,
     since = CASE WHEN history_groups.op = %(before)s AND %(complete)s THEN history_groups.since
         ELSE excluded.since END
 """
+READ_START: Final = "SELECT extract(epoch FROM since)::float8 FROM history_groups WHERE group_id = %s"
 EXPIRE: Final = """
 DELETE FROM ONLY {0} WHERE ctid = ANY(ARRAY(
     SELECT ctid FROM ONLY {0} WHERE action < %s AND at < to_timestamp(%s) ORDER BY action LIMIT %s
@@ -79,10 +80,18 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
     assert request.causes is not None
     new = [(op, causes) for op, causes in request.causes if op > before]
     last_unknown = max((op for op, causes in new if causes is None), default=0)
-    has_seam = not before and is_awaited(connection)
-    if request.whole and last_unknown and not has_seam:
+    is_first = before in (0, split_base_op(group))
+    has_seam = is_first and is_awaited(connection)
+    # An untrimmed log has every cause, but still names the users whom the former database has purged.
+    is_refill = not before and (request.whole or has_seam)
+    complete = not last_unknown and not is_refill
+    if request.whole and not complete and not has_seam:
         new = []  # they precede the new start, so nobody could read them
     rows = (row for op, causes in new for row in _rows(op, causes or []))
+    if before and is_first and not has_seam:
+        # A refill can repeat a split, whose new group then inherits a start that is later than its log's.
+        (start,) = connection.execute(READ_START, (group,)).fetchone() or (-inf,)
+        rows = (row for row in rows if row.at >= start)
     for batch in _batches(rows):
         columns = zip(*batch, strict=True)
         connection.execute(HOLD_SEGMENTS)
@@ -90,7 +99,6 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
             INSERT.format(segment_names(connection)[-1]),
             {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))},
         )
-    complete = not last_unknown
     since: datetime | str = "now" if not complete else at if before else "-infinity"
     position = {"group": group, "op": request.op, "before": before, "complete": complete, "since": since}
     connection.execute(MOVE_POSITION, position)

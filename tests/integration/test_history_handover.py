@@ -6,24 +6,38 @@ from itertools import count
 from math import inf
 from random import Random
 
+import msgpack
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import ArchiveReplacement, Cause, Image
 from connserver.config import Locations
 from connserver.errors import StorageError
-from connserver.storage.awaited_history import begin_wait, is_awaited, offered_room
+from connserver.protocol.ids import SPLIT_ERA, object_id, split_base_op
+from connserver.storage.awaited_history import (
+    begin_wait,
+    give_up_wait,
+    is_awaited,
+    offer_room,
+    offered_room,
+    read_groups,
+)
+from connserver.storage.generations import is_handed_over, is_settled
 from connserver.storage.history_handover import hand_over
 from connserver.storage.history_segments import BOUNDS, clear_history, read_segments, trim_history
 from connserver.storage.ownership import ArchiveAccess
+from connserver.storage.relocation import relocate
 from connserver.storage.replacement import HISTORY_WAIT_S, store_replacement
 from connserver.storage.schema import ensure_schema
 from connserver.supervisor.disk_watch import DiskWatch
+from connserver.supervisor.former_databases import FormerDatabases
 from partition.archive import sql
 from partition.archive.outcomes import Write
 from partition.archive.purge import Purger
 from partition.kernel.handlers.causes import new_action
+from partition.objects.groups import GROUPS, GROUPS_LOCAL
 from tests.support.recorded import reading
 from tests.support.storage_config import configured
 
@@ -33,9 +47,9 @@ START = time.time() - 86_400
 ROW_BYTES = 64 << 10
 
 
-def change(op, called):
+def change(op, called, oid=7):
     at = START + 60 * op
-    former = Image(7, "thing", 1, Random(op).randbytes(ROW_BYTES))
+    former = Image(oid, "thing", 1, Random(op).randbytes(ROW_BYTES))
     return op, [Cause(new_action(at, Random(op)).to_bytes(16, "big"), 0, at, 0, "", called, [former], [])]
 
 
@@ -49,7 +63,22 @@ class Database:
         if seam:
             begin_wait(self.connection)
         causes = [(seam, None), *(change(op, called) for op in range(seam + 1, last + 1))]
-        sql.write(self.connection, 0, 1, Write(last, 1, 0, [], True, 0, causes))
+        if last:
+            sql.write(self.connection, 0, 1, Write(last, 1, 0, [], bool(seam), 0, causes))
+
+    def split(self, before, *, whole):
+        firsts = [0, 32_768]
+        layout = msgpack.packb({"firsts": firsts})
+        images = [Image(object_id(first, GROUPS_LOCAL), GROUPS, 1, layout) for first in firsts]
+        sql.write(self.connection, 0, 1, Write(before + 1, 1, 0, images, whole, 2, [(before, None)]))
+
+    def write_new_group(self, called):
+        op = split_base_op(1) + 1
+        _, causes = change(9, called, object_id(32_768, 7))
+        sql.write(self.connection, 1, SPLIT_ERA, Write(op, 1, 0, [], True, 2, [(op, causes)]))
+
+    def stored_calls(self):
+        return [called for (called,) in self.connection.execute("SELECT called FROM history ORDER BY op")]
 
     def receive(self, former, room=inf, on_progress=lambda percent: None):
         return hand_over(former.dsn, self.dsn, room, on_progress)
@@ -160,6 +189,82 @@ def test_the_holder_waits_for_a_day_unless_the_machine_is_removed(database, tmp_
     assert not usage.is_history_awaited
     assert usage.history_since > START + 86_400
     assert not new.connection.execute("SELECT FROM history").rowcount
+
+
+@pytest.mark.parametrize("wait", ["none", "given up", "fulfilled"])
+def test_an_untrimmed_log_does_not_bring_erased_users_back(database, wait):
+    new = database(0, 0)
+    if wait != "none":
+        begin_wait(new.connection)
+    sql.write(new.connection, 0, 1, Write(2, 1, 0, [], True, 0, [change(1, "erased"), change(2, "call")]))
+    assert new.ops() == []
+    if wait == "fulfilled":
+        assert new.receive(database(0, 1, "purged"))
+        assert [each.called for each in new.changes()] == ["purged", "call"]
+        return
+    if wait == "given up":
+        give_up_wait(new.connection)
+    assert new.stored_calls() == []
+
+
+def test_a_split_that_a_refill_repeats_keeps_the_history(database):
+    old = database(0, 2)
+    old.split(2, whole=False)
+    old.write_new_group("purged")
+    new = database(2, 0)
+    new.split(2, whole=True)
+    offer_room(new.connection, inf)
+    assert offered_room(new.connection) is None
+    new.write_new_group("erased")
+    assert new.receive(old)
+    assert new.stored_calls() == ["call", "call", "purged"]
+    assert {group.since for group in read_groups(new.connection)} == {-inf}
+
+
+def test_a_split_that_a_refill_repeats_does_not_bring_erased_users_back(database):
+    new = database(0, 0)
+    new.split(2, whole=True)
+    new.write_new_group("erased")
+    assert new.stored_calls() == []
+
+
+def test_a_split_during_the_wait_keeps_the_history(database):
+    new = database(2, 3)
+    new.split(3, whole=False)
+    new.write_new_group("call")
+    assert new.receive(database(0, 2))
+    assert {group.since for group in read_groups(new.connection)} == {-inf}
+
+
+@pytest.mark.parametrize("inherits", [False, True])
+def test_a_move_copies_unpurged_rows_only_with_the_wait(database, inherits):
+    source = database(2, 3, "erased")
+    with pytest.raises(StorageError, match="other game data"):
+        relocate(source.dsn, database(0, 4).dsn, KNOWN, print)
+    assert is_awaited(source.connection)
+    target = database(2 if inherits else 0, 0)
+    relocate(source.dsn, target.dsn, KNOWN, print)
+    assert bool(target.stored_calls()) == inherits
+
+
+@pytest.mark.parametrize("code", ["XX001", "XX002"])
+def test_only_damage_of_the_former_database_ends_its_attempts(database, tmp_path, code):
+    old = database(0, 2)
+    new = database(2, 3)
+    damage = f"""
+    CREATE FUNCTION damaged() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RAISE SQLSTATE '{code}'; END $$;
+    ALTER TABLE history_groups RENAME TO intact;
+    CREATE VIEW history_groups AS SELECT * FROM intact WHERE damaged()
+    """
+    former = FormerDatabases(tmp_path, "demo", new.dsn, None, is_only_source=True)
+    new.connection.execute(damage)
+    with pytest.raises(StorageError, match=code):
+        former._copy(tmp_path, old.dsn, inf)
+    assert not is_settled(tmp_path)
+    old.connection.execute(damage)
+    former._copy(tmp_path, old.dsn, inf)
+    assert is_settled(tmp_path)
+    assert not is_handed_over(tmp_path)
 
 
 def test_a_group_from_a_split_does_not_load_as_empty_during_a_refill(database):

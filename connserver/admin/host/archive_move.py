@@ -77,6 +77,12 @@ def is_lost(admin: Admin) -> bool:
     return is_down(admin) and (is_local or not _is_reached(admin))
 
 
+def awaits_history(admin: Admin) -> bool:
+    """Whether a former holder may still hand over its history, which a move gives up."""
+    database = read_snapshot(admin).status.database
+    return database is not None and database.is_history_awaited
+
+
 def _is_reached(admin: Admin) -> bool:
     """Whether any node can read the archive now. Reports are too old, and this machine may be cut off."""
     groups = read_snapshot(admin).status.groups

@@ -25,7 +25,7 @@ from connserver.errors import ClusterError, ConnServerError, StorageError
 from connserver.runtime.free_space import MIN_FREE_BYTES, device_of, file_sizes, reserved_bytes
 from connserver.storage.checkpoints import RESERVED_BYTES
 from connserver.storage.connection import Bounds, connect
-from connserver.storage.generations import is_settled, set_aside_databases, storage_in
+from connserver.storage.generations import is_handed_over, is_settled, set_aside_databases, storage_in
 from connserver.storage.history_files import MARKER, discard_history_files, history_files, truncate_history
 from connserver.storage.lock import LOCK_FILE, StateLock
 from connserver.util.accounts import acting_as
@@ -117,9 +117,10 @@ def _expendable(
 
 def _replaced_databases(config: ClusterConfig, is_short: Callable[[Path], bool]) -> Iterator[Remedy]:
     folders = set_aside_databases(Locations(config).storage_dir)
-    for folder in filter(is_short, sorted(folders, key=is_settled, reverse=True)):
+    folders.sort(key=lambda folder: (is_handed_over(folder), is_settled(folder)), reverse=True)
+    for folder in filter(is_short, folders):
         description = f"the former database {folder.name} ({data_size(sum(file_sizes(folder, '**/*')))})"
-        if not is_settled(folder):
+        if not is_handed_over(folder):
             description += ", with change history that the current one may lack"
         yield Remedy(description, partial(_delete_database, config, folder))
 

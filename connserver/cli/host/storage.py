@@ -53,6 +53,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
       cs-cluster storage move --dsn-file database.secret
     """
     from connserver.admin.host.archive_move import (
+        awaits_history,
         check_move,
         follow_running_move,
         has_moved_to,
@@ -86,6 +87,11 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
             )
         else:
             echo(f"This copies the archive to {target}, and then switches the nodes to it.")
+            if awaits_history(cluster):
+                echo(
+                    "The change history from before the last failover has yet to arrive, and the move gives "
+                    "it up. To keep it, first resolve the alert `history-left-behind` in `cs-cluster status`."
+                )
         confirm("Players stay logged in. Move it now?", yes=yes)
         if refills and not yes and not is_lost(cluster):
             raise ClusterError("the current database works again, so nothing was moved")

@@ -100,6 +100,7 @@ def test_an_isolated_holder_is_replaced_and_does_not_vouch_for_its_database(mesh
     mesh.cuts.clear()
     assert mesh.until_holder("n2").source is None
     mesh.until(lambda: "is being copied" in "".join(mesh.alerts("n3")))
+    assert "give it up" in "".join(mesh.alerts("n3"))
     mesh.measure("n2", has_gap=False)
     mesh.until(lambda: "history" not in "".join(mesh.alerts("n3")))
 
@@ -186,6 +187,7 @@ def test_after_a_failed_copy_a_removal_waits_for_the_history_and_its_loss_is_an_
     mesh.propose(settings(*NODES, removing="n1"))
     assert mesh.until_holder("n2").source == (1, "n1")
     mesh.until(lambda: "history has yet to arrive" in mesh.operations()["remove"]["text"])
+    assert "stop n1 to give" in mesh.operations()["remove"]["text"]
     mesh.measure("n2", has_gap=True)
     mesh.until(lambda: "n1" not in mesh.holders)
     mesh.until(lambda: "can no longer be undone" in "".join(mesh.alerts("n3")))

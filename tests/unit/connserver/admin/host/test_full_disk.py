@@ -6,7 +6,7 @@ from connserver.admin.host import full_disk
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.errors import ClusterError
 from connserver.storage.embedded import DATA_FOLDER
-from connserver.storage.generations import mark_settled, set_aside, storage_in
+from connserver.storage.generations import mark_handed_over, mark_settled, set_aside, storage_in
 from connserver.storage.lock import StateLock
 
 
@@ -24,14 +24,18 @@ def test_replaced_databases_go_before_backups_and_one_with_needed_history_last(t
     needed = replace_database()
     settled = replace_database()
     mark_settled(settled)
+    mark_handed_over(replace_database())
     monkeypatch.setattr(full_disk, "lacks_room", lambda folder: True)
     monkeypatch.setattr(full_disk, "_older_backups", lambda config: [file])
     remedies = full_disk.remedies(config)
 
-    next(remedies).delete()
+    assert "with change history" not in next(remedies).description
+    given_up = next(remedies)
+    assert "with change history" in given_up.description
+    given_up.delete()
     assert not settled.exists()
-    second = next(remedies)
-    assert "with change history" in second.description
+    last = next(remedies)
+    assert "with change history" in last.description
     with StateLock(storage_in(needed, "demo")), pytest.raises(ClusterError, match="is in use"):
-        second.delete()
+        last.delete()
     assert next(remedies).description.startswith("the backup")
