@@ -44,11 +44,21 @@ def test_streams_on_a_simulated_line() -> None:
         "failing_seeds": [],
         "small_packets": [10, 1, 2, 3],
         "behind_a_large_packet": [2, 3, 100_000, 1],
+        "behind_spawns": [100, 100],
+        "size_limit": [[2, False], [0, True]],
         "copies_on_a_slow_line": 1,
         "after_an_outage": [1],
         "full_backlog": [True, False, False],
         "malformed": [True] * 4,
     }
+
+
+def test_a_host_without_a_server() -> None:
+    with native.started(engine.with_class_list(FILES), "--script", "relay_host.gd") as godot:
+        output = godot.communicate()[0]
+    assert "ERROR" not in output, output
+    assert '{"alone":["","unreachable"],"departed":["ann"]}' in output, output
+    assert output.count("until you assign it") == 1
 
 
 @pytest.mark.browser

@@ -83,6 +83,7 @@ func _play_private_match() -> void:
 	await _until_heard(ann, "server_disconnected")
 	_check("a kick follows its reason", ann.heard.slice(-3), ["cheater", "left 1", "server_disconnected"])
 	await _until_heard(bob, "left %d" % ann_id)
+	_check("a departed player is known", bob.api.multiplayer_peer.get_player(ann_id), "ann")
 
 	host.api.refuse_new_connections = true
 	_check("a locked match", await _refusal(code) in ["locked", "removed"], true)

@@ -25,6 +25,8 @@ func _run() -> Dictionary:
 		failing_seeds = range(12).filter(func(number: int) -> bool: return not _survives_faults(number)),
 		small_packets = _arrival_order(10),
 		behind_a_large_packet = _arrival_order(100_000),
+		behind_spawns = [100, 2000].map(_position_behind_spawns),
+		size_limit = [0, 1].map(_receive_beyond_limit),
 		copies_on_a_slow_line = _copies_on_a_slow_line(),
 		after_an_outage = _after_an_outage(),
 		full_backlog = _full_backlog(),
@@ -104,6 +106,26 @@ func _arrival_order(first_size: int) -> Array:
 	_put(RELIABLE, 1, 3)
 	_advance(100)
 	return _received_sizes()
+
+
+func _position_behind_spawns(spawn_size: int) -> int:
+	_reset()
+	for spawn in 100:
+		_put(RELIABLE, 0, spawn_size)
+	_put(RELIABLE, 1, 3)
+	_advance(200)
+	return _received_sizes().find(3)
+
+
+## How many of a huge packet and its successor arrive, and whether the receiver ends the stream.
+func _receive_beyond_limit(excess_bytes: int) -> Array:
+	_reset()
+	var data := PackedByteArray()
+	data.resize((1 << 24) + excess_bytes)
+	_ends[0].put(Lanes.Packet.new(RELIABLE, 0, data), _now)
+	_put(RELIABLE, 0, 1)
+	_advance(7000, 0.0, 0)
+	return [_received[1].size(), _ends[1].failure != ""]
 
 
 func _copies_on_a_slow_line() -> float:

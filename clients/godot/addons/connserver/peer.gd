@@ -12,11 +12,12 @@ extends MultiplayerPeerExtension
 ## [/codeblock]
 
 ## This peer hosts a match, which others can now join. After [method find_match], the code is empty.
+## Assign the peer to [member MultiplayerAPI.multiplayer_peer] before you await this signal.
 signal hosting(code: String)
 
 const Endpoint := preload("relay/endpoint.gd")
 const Lanes := preload("relay/lanes.gd")
-const MAX_PACKET_BYTES := 1 << 24
+const MAX_PACKET_BYTES := Lanes.MAX_PACKET_BYTES
 const MAX_CHANNEL := 255
 const MAX_CLIENTS := 31
 
@@ -34,6 +35,7 @@ var _server: Variant
 var _part: String
 var _endpoint: Endpoint
 var _events: Array[Array] = []  # the endpoint's, which outlast it
+var _players := {}  # the endpoint's too
 var _inbox: Array[Lanes.Packet] = []
 var _peers: Dictionary[int, bool] = {}  # those that the game knows → whether their packets are wanted
 var _status := CONNECTION_DISCONNECTED
@@ -68,9 +70,11 @@ func find_match(mode := "") -> Error:
 	return _start("any", {mode = mode})
 
 
-## The player behind a peer ID, as [member ConnServerRoom.key]; empty if there is no such peer.
+## The player behind a peer ID, as [member ConnServerRoom.key], even if the player has left; empty if
+## the ID is unknown.
 func get_player(peer: int) -> String:
-	return _endpoint.membership.peers().get(str(peer), "") if _has_endpoint() else ""
+	var present := _endpoint.membership.peers() if _has_endpoint() else {}
+	return present.get(str(peer), _players.get(str(peer), ""))
 
 
 func _start(role: String, fields: Dictionary, max_clients := MAX_CLIENTS) -> Error:
@@ -91,6 +95,7 @@ func _start(role: String, fields: Dictionary, max_clients := MAX_CLIENTS) -> Err
 	_endpoint.timeout_ms = int(1000 * timeout_s)
 	_endpoint.is_locked = _is_locked
 	_events = _endpoint.events
+	_players = _endpoint.players
 	client.add_child(_endpoint)
 	_endpoint.enter(role, fields, _id, max_clients)
 	return OK
@@ -171,6 +176,7 @@ func _close() -> void:
 		_endpoint.close()
 	_endpoint = null
 	_events = []
+	_players = {}
 	_inbox.clear()
 	_peers.clear()
 	_status = CONNECTION_DISCONNECTED

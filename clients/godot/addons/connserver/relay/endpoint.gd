@@ -18,9 +18,12 @@ const GREETING_MS := 10000  # how long matchmaking waits for a host
 const DRAIN_MS := 5000
 const ACK_MS := 2500  # an idle stream probes once a second, and the room acknowledges twice a second
 const OUTAGE_MS := 120000
+const UNASSIGNED_MS := 3000  # how long a new peer may go unpolled without a warning
 
 ## What the peer has yet to report, in order: [Event, its argument].
 var events: Array[Array] = []
+## Member keys by peer ID, as a string, including those of peers that have left.
+var players := {}
 var timeout_ms := 0
 var is_locked := false
 var owns_client := false
@@ -32,6 +35,7 @@ var _client: ConnServerClient
 var _part: String
 var _phase := Phase.ENTERING
 var _is_entering := true  # `enter` has not returned
+var _awaits_first_poll := true
 var _uplink: Uplink
 var _streams: Dictionary[int, Stream] = {}
 var _draining: Dictionary[int, int] = {}  # peer → the time left to deliver its last packets
@@ -75,6 +79,7 @@ func enter(role: String, fields: Dictionary, wanted_id: int, max_clients: int) -
 ## Reads the socket. The engine polls its peer before any node, so the client would be a frame late.
 func poll() -> void:
 	unpolled_ms = 0
+	_awaits_first_poll = false
 	if _phase == Phase.PLAYING:
 		_client._link.step()
 
@@ -181,10 +186,11 @@ func _receive(client_id: int, datagram: PackedByteArray) -> void:
 
 func _advance_timeouts(passed_ms: int) -> void:
 	unpolled_ms += passed_ms
+	_warn_if_unassigned()
 	if unpolled_ms > timeout_ms:
 		close()  # the game has removed the peer from its MultiplayerAPI, but still refers to it
 	_unacknowledged_ms += passed_ms
-	if _uplink and (membership.room.ack != _ack or not _streams):
+	if _uplink and _is_server_answering():
 		_ack = membership.room.ack
 		_unacknowledged_ms = 0
 	if _unacknowledged_ms > maxi(OUTAGE_MS, timeout_ms):
@@ -195,6 +201,18 @@ func _advance_timeouts(passed_ms: int) -> void:
 		stream.silent_ms += passed_ms
 	for peer in _draining:
 		_draining[peer] -= passed_ms
+
+
+func _is_server_answering() -> bool:
+	if _streams:
+		return membership.room.ack != _ack
+	return membership.room._inputs._is_open  # a host without clients sends nothing to acknowledge
+
+
+func _warn_if_unassigned() -> void:
+	if _awaits_first_poll and events and unpolled_ms > UNASSIGNED_MS:
+		_awaits_first_poll = false
+		push_warning("ConnServerPeer: the peer emits no signals until you assign it to multiplayer_peer")
 
 
 func _follow_room() -> void:
@@ -211,6 +229,7 @@ func _follow_room() -> void:
 	elif str(membership.id) in _known_peers and not str(membership.id) in peers:
 		_end("replaced", "this player has joined the match again from elsewhere")
 	_known_peers = peers.duplicate()
+	players.merge(peers, true)
 
 
 func _follow_clients(peers: Dictionary) -> void:

@@ -1,8 +1,10 @@
 extends RefCounted
 ## Cuts the packets for one peer into chunks, and reassembles the packets from that peer.
 ##
-## A lane is the reliable or the unreliable traffic of one channel. Lanes take turns, so that a large
-## packet delays only its own lane. A chunk is: flags (1 byte), channel (1), size (2), data.
+## A lane is the reliable or the unreliable traffic of one channel. Packets leave in the order in which
+## they were queued, because games rely on that across lanes, as with a spawn and an RPC to the new node.
+## Only a large packet takes turns with the other lanes, so that it delays just its own.
+## A chunk is: flags (1 byte), channel (1), size (2), data.
 
 const HEAD_BYTES := 4
 const CHUNK_BYTES := 640
@@ -10,6 +12,8 @@ const MODE := 3  # the flags that hold the transfer mode
 const FIRST := 4
 const LAST := 8
 const RELIABLE := MultiplayerPeer.TRANSFER_MODE_RELIABLE
+const LARGE_PACKET_BYTES := 1 << 13
+const MAX_PACKET_BYTES := 1 << 24
 const MAX_BACKLOG_BYTES := 1 << 25  # in each direction
 const PACKET_OVERHEAD_BYTES := 1024  # limits the number of waiting packets too
 const UNRELIABLE_MS := 200  # how long an unreliable packet waits to be sent
@@ -19,6 +23,7 @@ var _queued_bytes := 0
 var _packet_count := 0
 var _partial: Dictionary[int, Packet] = {}  # by lane
 var _partial_bytes := 0
+var _has_oversized_packet := false
 
 
 static func is_reliable(chunk: PackedByteArray) -> bool:
@@ -45,24 +50,21 @@ func is_empty() -> bool:
 func take(space: int) -> Array:
 	var taken := []
 	while _queues:
-		var lane: int = _queues.keys()[0]
+		var lane := _next_lane()
 		var queue := _queues[lane]
 		var packet: Packet = queue[0]
 		var size := mini(CHUNK_BYTES, packet.data.size() - packet.sent_bytes)
 		space -= HEAD_BYTES + size
 		if space < 0:
 			break
-		taken.append([packet.number, packet.sent_bytes, _cut(packet, size)])
+		taken.append(_cut(packet, size))
 		packet.sent_bytes += size
 		if packet.sent_bytes == packet.data.size():
 			_queued_bytes -= queue.pop_front().cost()
 		_queues.erase(lane)
 		if queue:
 			_queues[lane] = queue
-	# Games rely on the order across lanes while nothing is lost, as with a spawn and an unreliable
-	# RPC to the new node.
-	taken.sort()
-	return taken.map(func(entry: Array) -> PackedByteArray: return entry[2])
+	return taken
 
 
 ## Drops the unreliable packets that have waited too long. Returns whether there were any.
@@ -92,12 +94,16 @@ func assemble(chunk: PackedByteArray) -> Packet:
 	else:
 		return null  # the beginning of this unreliable packet was lost
 	_partial_bytes += piece.data.size()
+	if _partial[lane].data.size() > MAX_PACKET_BYTES:
+		_has_oversized_packet = true
+	if _has_oversized_packet:  # later packets would arrive after a gap
+		return null
 	return _take_partial(lane) if chunk[0] & LAST else null
 
 
-## Whether the peer has sent more unfinished packets than its own backlog can hold.
+## Whether the peer has sent an oversized packet, or more unfinished ones than its backlog can hold.
 func is_flooded() -> bool:
-	return _partial_bytes > MAX_BACKLOG_BYTES
+	return _has_oversized_packet or _partial_bytes > MAX_BACKLOG_BYTES
 
 
 ## Discards the unfinished unreliable packets, because one of their chunks may have been lost.
@@ -105,6 +111,24 @@ func discard_unreliable() -> void:
 	for lane: int in _partial.keys():
 		if _partial[lane].mode != RELIABLE:
 			_take_partial(lane)
+
+
+## The partly sent large packets take turns with the oldest of the other lanes' first packets.
+func _next_lane() -> int:
+	var oldest: Packet
+	for lane in _queues:
+		var head: Packet = _queues[lane][0]
+		if head.can_be_passed():
+			continue
+		if not oldest or head.number < oldest.number:
+			oldest = head
+	for lane in _queues:
+		var head: Packet = _queues[lane][0]
+		if head == oldest:
+			break
+		if head.can_be_passed():
+			return lane
+	return oldest.lane()
 
 
 func _take_partial(lane: int) -> Packet:
@@ -145,6 +169,9 @@ class Packet:
 
 	func lane() -> int:
 		return 2 * channel + int(mode == RELIABLE)
+
+	func can_be_passed() -> bool:
+		return sent_bytes > 0 and data.size() > LARGE_PACKET_BYTES
 
 	func cost() -> int:
 		return data.size() + PACKET_OVERHEAD_BYTES
