@@ -140,7 +140,7 @@ class HttpService:
         elif site is None or exchange.method not in ("GET", "HEAD"):
             ask_worker()
         elif path_of(exchange.target) == GATEWAYS:
-            script = self._addresses.script(exchange.headers)
+            script = self._addresses.script(exchange.headers, is_dev_page=exchange.pages.is_dev_page)
             client.respond(HttpAnswer(HTTPStatus.OK, {"content-type": "text/javascript"}, script))
         elif exchange.pages.is_dev_page and path_of(exchange.target) in OVERLAY_PATHS:
             self._overlay.answer(client, exchange)

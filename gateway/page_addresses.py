@@ -1,8 +1,10 @@
 """Tells a page that was served by a gateway which gateways it can connect to.
 
 The serving gateway comes first, under the name that the browser used. The others are listed only if the page
-was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway. The port of `dev`
-counts as their own, except under a host name, which may be a tunnel's or missing from `allowed_origins`.
+was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway.
+
+A page of `dev` that was opened at localhost or an IP address gets the gateways' own addresses instead, as
+`host:port` unless they use TLS. Released games rely on that form.
 """
 
 from __future__ import annotations
@@ -31,6 +33,10 @@ SCRIPT: Final = """\
   window.GATEWAYS = [...new Set(urls)];
 }
 """
+DEV_SCRIPT: Final = r"""
+if (/^(localhost|[\d.]+|\[.*\])$/.test(location.hostname)) window.GATEWAYS = %s;
+"""
+"""The browser checks its address too, because a tunnel can rewrite `Host` without leaving a trace."""
 
 
 class PageAddresses:
@@ -43,10 +49,9 @@ class PageAddresses:
         nodes = () if joined else config.nodes
         self._gateways = [(node.host, endpoint) for node in nodes for endpoint in node.gateways]
         self._own = config.node(node).host
-        page = config.local.page_listen
-        self._dev_port = Endpoint.parse(page).port if page else None
+        self._has_tls = config.gateway.tls_certificate_file is not None
 
-    def script(self, headers: Headers) -> bytes:
+    def script(self, headers: Headers, *, is_dev_page: bool = False) -> bytes:
         """The script for a page whose browser has sent these headers."""
         try:
             page = urlsplit(f"//{headers.get('Host', '')}")
@@ -55,13 +60,26 @@ class PageAddresses:
             host, port = "", None
         ports = DEFAULT_PORTS if host and port is None else (port,)
         own_ports = {endpoint.port for _, endpoint in self._gateways}
-        if self._dev_port and (is_loopback(host) or packed_address(host)):
-            own_ports.add(self._dev_port)
-        is_direct = not forwarded.is_proxied(headers) and not own_ports.isdisjoint(ports)
+        is_proxied = forwarded.is_proxied(headers)
+        is_direct = not is_proxied and not own_ports.isdisjoint(ports)
         others = (
             [self._address(node, endpoint, host) for node, endpoint in self._gateways] if is_direct else []
         )
-        return (SCRIPT % json.dumps([other for other in others if other])).encode()
+        script = SCRIPT % json.dumps([other for other in others if other])
+        if is_dev_page and not is_proxied and (addresses := self._dev_addresses(host)):
+            script += DEV_SCRIPT % json.dumps(addresses)
+        return script.encode()
+
+    def _dev_addresses(self, page: str) -> list[str]:
+        """The gateways that a page of `dev` reaches from the host `page`; none if that may be a tunnel."""
+        if not is_loopback(page) and not packed_address(page):
+            return []
+        reachable = [
+            replace(gateway, host=page) if is_wildcard(gateway.host) else gateway
+            for _, gateway in self._gateways
+            if is_loopback(page) or not gateway.loopback
+        ]
+        return [f"wss://{gateway}/" if self._has_tls else str(gateway) for gateway in reachable]
 
     def _address(self, node: str, gateway: Endpoint, page: str) -> tuple[str, int] | None:
         """The host and port at which a page from the host `page` reaches a gateway, or None if it cannot. An

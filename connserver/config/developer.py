@@ -73,12 +73,11 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
 
 
 def _with_page(config: ClusterConfig, page: Endpoint | None) -> ClusterConfig:
-    """Have the gateways serve the web client at `page`, if the game has one."""
+    """Have the gateways serve `web/` at `page`. A game without that directory needs no further port."""
     web = config.file.parent / "web"
-    folder = web if web.is_dir() else config.gateway.files
-    if page is None or folder is None:
+    if page is None or not web.is_dir():
         return config
-    return replace(config, local=replace(config.local, page_listen=str(page), page_files=folder))
+    return replace(config, local=replace(config.local, page_listen=str(page), page_files=web))
 
 
 def extra_page_endpoint(config: ClusterConfig) -> Endpoint | None:

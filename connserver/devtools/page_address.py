@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 from connserver import system
-from connserver.config import Endpoint
+from connserver.admin.host.checks.ports import refuse_taken_endpoints
+from connserver.config import ClusterConfig, Endpoint
+from connserver.config.developer import extra_page_endpoint
 from connserver.errors import ClusterError
 from connserver.util.addresses import is_loopback, is_wildcard
 
@@ -34,3 +39,30 @@ def page_origins(page: Endpoint) -> list[str]:
         ]
         hosts = [system.LOOPBACK, *(row.address for row in rows if not is_loopback(row.address))]
     return [f"http://{Endpoint(address, page.port)}" for address in hosts]
+
+
+@contextmanager
+def reserve_page(config: ClusterConfig) -> Iterator[None]:
+    """Keep other games off the page's address. Raises ClusterError if one has reserved it.
+
+    Two games that start together both find the port free, and Linux would let their gateways share it.
+    The locks are abstract unix sockets: like ports, they are machine-wide and end with their process.
+    """
+    page = extra_page_endpoint(config)
+    if page is None or not system.CAN_SHARE_PORTS:
+        yield
+        return
+    with ExitStack() as locks:
+        for origin in dict.fromkeys(page_origins(page)):
+            lock = locks.enter_context(system.unix_socket(socket.SOCK_STREAM))
+            try:
+                lock.bind(f"\0connserver-dev {origin}")
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+                refuse_taken_endpoints(config)  # names the other game if it listens already
+                raise ClusterError(
+                    f"the page cannot listen on {page}: another `cs-cluster dev` uses it; stop that game, "
+                    "or change --port"
+                ) from None
+        yield

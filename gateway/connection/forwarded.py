@@ -25,7 +25,7 @@ def clients(headers: Headers) -> list[list[str]]:
 
 
 def is_proxied(headers: Headers) -> bool:
-    """Whether the request has forwarding headers. A page cannot set these headers."""
+    """Whether the request has forwarding headers. A page can set them only in plain HTTP requests."""
     return "X-Forwarded-Host" in headers or bool(clients(headers))
 
 

@@ -4,7 +4,8 @@ The check protects browser users: any page that they open could otherwise reach 
 network. Other programs send no origin, or an arbitrary one.
 
 With DNS rebinding, a page's own host name can resolve to 127.0.0.1. On a loopback address, only the machine's
-own names are therefore accepted, unless the request came through a proxy.
+own names are therefore accepted, unless the request came through a proxy. The address of `dev` makes no such
+exception, because a rebound page can add forwarding headers to its HTTP requests.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ class Pages(Struct, frozen=True):
         is_own = serves_pages and (parts.netloc in self.gateways or parts.netloc in hosts)
         if not page or (self.allowed and not is_own):
             return False
-        if self.is_local and not is_proxied and self._may_be_rebound(parts):
+        trusts_proxy = is_proxied and not self.is_dev_page
+        if self.is_local and not trusts_proxy and self._may_be_rebound(parts):
             return False
         return is_own or any(page == _host(urlsplit(f"//{host}").hostname) for host in hosts)
 

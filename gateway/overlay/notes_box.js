@@ -71,9 +71,14 @@ addEventListener("unhandledrejection", event => failed(event.reason));
 // --- the plugins' notes, which only a browser with the key from unlock.html can read ---
 
 const RETRY_MS = 1000;
-const WRONG_KEY = { level: "warning", text: "To see plugin output here, open the `output` address that `dev` prints." };
+const KEY_HINT = { level: "warning", text: "To see plugin output here, open the `output` address that `dev` prints." };
 let key, following;
 try { key = localStorage["connserver.output.GAME_NAME"]; } catch { /* storage is blocked */ }
+const isLoopback = /^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
+if (!key && isLoopback) {  // visitors cannot follow the hint
+  fromServer = [KEY_HINT];
+  show();
+}
 
 async function follow(signal) {
   const headers = { Authorization: `Bearer ${key}` };
@@ -82,7 +87,7 @@ async function follow(signal) {
       const response = await fetch("/.connserver/notes", { headers, signal, cache: "no-store" });
       if (response.status === 304) continue;
       if (response.status === 403) {  // `reset` has deleted the key
-        fromServer = [WRONG_KEY];
+        fromServer = [KEY_HINT];
         return show();
       }
       if (!response.ok) throw new Error(response.statusText);

@@ -173,7 +173,7 @@ def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> Non
     html = page.read().decode()
     assert "[9123, 9124, 9125]" in html and "notes_box.js" in html
     gateways = urllib.request.urlopen(dev.urls["page"] + ".connserver/gateways.js", timeout=15).read()
-    assert f'["", {gateway_port + 2}]' in gateways.decode()
+    assert f'"127.0.0.1:{gateway_port + 2}"' in gateways.decode()
     library = urllib.request.urlopen(dev.urls["page"] + "connserver.min.js", timeout=15)
     assert library.headers["Content-Type"] == "text/javascript; charset=utf-8"
 

@@ -146,6 +146,11 @@ def test_a_browser_plays_under_each_name_and_shows_output_only_where_it_was_unlo
         tunnel(dev.page.port, "rewriting", tmp_path) as port,
         closing(Tab(tmp_path / "profile", *flags)) as tab,
     ):
+        tab.open(f"http://localhost:{dev.page.port}/")
+        tab.sees("playing at localhost")
+        assert tab.run("GATEWAYS[0]").startswith("127.0.0.1:")
+        tab.until(f"t.press({OVERLAY}.querySelector('button'))")
+        tab.until(f"{OVERLAY}.textContent.includes('open the `output` address')")
         tab.open(dev.output.geturl())
         tab.sees("playing at 127.0.0.1")
         assert tab.run("location.href") == dev.page.geturl()

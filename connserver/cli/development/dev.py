@@ -120,7 +120,7 @@ def dev_command(
     """
     from connserver.config import Locations, is_one_machine
     from connserver.config.developer import Developer
-    from connserver.devtools.page_address import page_endpoint, page_origins
+    from connserver.devtools.page_address import page_endpoint, page_origins, reserve_page
     from connserver.util.addresses import is_loopback
 
     page = page_endpoint(host, port)
@@ -171,7 +171,8 @@ def dev_command(
         with typed_lines(reloader.on_line) if config.plugins else contextlib.nullcontext():
             await asyncio.gather(output.run(), reloader.run(supervisor))
 
-    return run_supervisor(config, reporter, companion, TASK_MODULES)
+    with reserve_page(config):
+        return run_supervisor(config, reporter, companion, TASK_MODULES)
 
 
 class DevReporter(TerminalReporter):

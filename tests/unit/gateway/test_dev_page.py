@@ -54,7 +54,7 @@ def test_pages_and_deep_links_have_the_overlay(config: ClusterConfig) -> None:
 def test_only_a_direct_page_gets_the_other_gateways(config: ClusterConfig) -> None:
     server = Server(config)
     server.send("GET", GATEWAYS, Host="localhost:8080")
-    assert b"9000" in server.answer()[2]
+    assert b'window.GATEWAYS = ["127.0.0.1:9000"' in server.answer()[2]
     server.send("GET", GATEWAYS, Host="localhost:8080", X_Forwarded_Host="tunnel.example")
     assert b"9000" not in server.answer()[2]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.host.checks.ports import refuse_taken_endpoints
-from connserver.config import ClusterConfig, Endpoint, Overrides, load_cluster
-from connserver.config.developer import Developer, extra_page_endpoint
-from connserver.devtools.page_address import page_endpoint, page_origins
+from connserver.config import ClusterConfig, Endpoint, GatewayConfig, Overrides, load_cluster
+from connserver.config.developer import Developer, extra_page_endpoint, for_developer
+from connserver.devtools.page_address import page_endpoint, page_origins, reserve_page
 from connserver.errors import ClusterError
 from gateway.connection.origins import Pages
 
@@ -82,6 +82,25 @@ def test_the_page_needs_a_port_only_if_it_exists_and_no_gateway_has_that_port(tm
     (tmp_path / "web").mkdir()
     assert extra_endpoint(8080) == Endpoint("127.0.0.1", 8080)
     assert extra_endpoint(9001) is None
+
+
+def test_files_without_a_web_directory_need_no_port(tmp_path: Path) -> None:
+    game = ClusterConfig(file=tmp_path / "cluster.toml", gateway=GatewayConfig(files=tmp_path))
+    assert extra_page_endpoint(for_developer(game, Developer(page=Endpoint("127.0.0.1", 8080)))) is None
+
+
+@pytest.mark.linux("only there do gateways share a port")
+@pytest.mark.parametrize("first_host", ["127.0.0.1", "0.0.0.0"])
+def test_games_that_start_together_cannot_share_the_pages_port(tmp_path: Path, first_host: str) -> None:
+    (tmp_path / "web").mkdir()
+    page = page_endpoint("127.0.0.1", 0)
+    first = loaded(tmp_path, HMAC, Developer(page=replace(page, host=first_host)))
+    second = loaded(tmp_path, HMAC, Developer(page=page))
+    second = replace(second, nodes=(replace(second.nodes[0], gateways=()),))
+    with reserve_page(first), pytest.raises(ClusterError, match=r"another .*dev"), reserve_page(second):
+        pass
+    with reserve_page(second):
+        pass
 
 
 def test_one_error_lists_the_taken_ports_of_the_page_and_the_gateways(tmp_path: Path) -> None:

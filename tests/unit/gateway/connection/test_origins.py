@@ -200,7 +200,9 @@ def test_a_proxy_is_sent_to_another_gateway_by_one_that_cannot_serve() -> None:
 def test_origins_on_loopback_under_dev(
     origin: str, host: str, allowed: tuple[str, ...], answer: bool
 ) -> None:
-    assert Pages(allowed, is_local=True, is_dev_page=True).include(origin, [host]) is answer
+    dev_page = Pages(allowed, is_local=True, is_dev_page=True)
+    assert dev_page.include(origin, [host]) is answer
+    assert dev_page.include(origin, [host], is_proxied=True) is answer
     assert not Pages(allowed, is_local=True).include(origin, [host])
 
 
