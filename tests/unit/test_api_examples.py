@@ -52,7 +52,7 @@ from connserver import *
 from connserver.parts import *
 plugin = Plugin("example", "1.0")
 """
-ARGUMENTS = {str: "lamp", int: 20}
+ARGUMENTS = {str: "lamp", int: 20, bytes: b"lamp", dict[str, int]: {"lamp": 20}}
 """What clients send to the methods of examples, by type."""
 
 
