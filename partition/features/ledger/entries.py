@@ -101,6 +101,8 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     * `expires`: the Unix time at which a decision is deleted or a payment loses its details, or 0.
     * `response`: the packed answer for a webhook's duplicates, unless that is empty.
     * `successor`: the key of the entry that has taken over from a `moved` one.
+    * `predecessors`: the keys from which it has taken over. Groups are archived separately, so game data can
+      have this entry while those are not `moved` yet.
     * `is_unproven`: a webhook without a signature has yet to succeed, so anybody may have sent it.
     * `has_begun`: this game data may have the first steps of a webhook that has not been applied.
     """
@@ -120,6 +122,14 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     successor: int = field(name="m", default=0)
     is_unproven: bool = field(name="u", default=False)
     has_begun: bool = field(name="g", default=False)
+    predecessors: tuple[int, ...] = field(name="p", default=())
+
+    @property
+    def linked_keys(self) -> tuple[int, ...]:
+        """The keys of the same payment's other entries, as far as this one knows them."""
+        if self.successor:
+            return *self.predecessors, self.successor
+        return self.predecessors
 
     @property
     def is_payment(self) -> bool:

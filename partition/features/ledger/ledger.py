@@ -127,7 +127,10 @@ class Ledger:
     ) -> None:
         """Have a payment applied under another key, unless that has happened. Its own key stays used."""
         self.put(oid, replace(entry, state="moved", error=None, successor=slot.key))
-        successor = replace(successor, state="pending", error=None, has_begun=False)
+        predecessors = tuple(sorted({*entry.predecessors, entry.key}))
+        successor = replace(
+            successor, state="pending", error=None, has_begun=False, predecessors=predecessors
+        )
         self.place(slot, successor, is_assigned=is_assigned)
 
     def place(self, slot: Slot, entry: Entry, *, is_assigned: bool = False) -> None:

@@ -194,13 +194,13 @@ def _unaffected(backup: Collection[Image], later: Collection[Image]) -> set[int]
     """Return the ids of the entries that play no part in a merge. In a large ledger, that is nearly all."""
     known = {image.oid: image for image in backup}
     changed = [image for image in later if image.oid not in known or known[image.oid].data != image.data]
-    needed_keys = {key for _, entry in entries_in(changed) for key in (entry.key, entry.successor)}
-    needed_keys.update(entry.successor for _, entry in entries_in(backup))
+    needed_keys = {key for _, entry in entries_in(changed) for key in (entry.key, *entry.linked_keys)}
+    needed_keys.update(key for _, entry in entries_in(backup) for key in entry.linked_keys)
     needed_ids = {image.oid for image in changed}
     return {
         oid
         for oid, entry in entries_in(backup)
-        if entry.state == "applied" and entry.type != "erasure"
+        if entry.state == "applied" and entry.type != "erasure" and not entry.predecessors
         if entry.key not in needed_keys and oid not in needed_ids
     }
 
@@ -222,9 +222,9 @@ def _payments(*ledgers: dict[int, _Stored]) -> Iterator[list[int]]:
     entries = [entry for ledger in ledgers for _, entry in ledger.values() if entry.is_payment]
     linked: dict[int, frozenset[int]] = {}
     for entry in entries:
-        if entry.successor:
-            pair = frozenset({entry.key, entry.successor})
-            keys = pair.union(*(linked.get(key, ()) for key in pair))
+        if entry.linked_keys:
+            own = frozenset({entry.key, *entry.linked_keys})
+            keys = own.union(*(linked.get(key, ()) for key in own))
             linked.update(dict.fromkeys(keys, keys))
     yield from map(sorted, set(linked.values()))
     yield from ([key] for key in {entry.key for entry in entries} if key not in linked)

@@ -36,6 +36,23 @@ def test_only_the_backups_call_continues_a_move_that_is_in_flight(was_moved_agai
     assert states == ({3: "moved"} if was_moved_again else {})
 
 
+def test_a_move_counts_although_only_the_receivers_group_has_archived_it() -> None:
+    shop = Shop()
+    shop.pay("p1", "ghost")
+    backup = ledger_of(shop)
+    shop.on_parked(AssignPayment, user="bob")
+    received = [entry.image(oid) for oid, entry in entries_in(ledger_of(shop)) if entry.name == "bob"]
+    changes = Merge(backup, [*backup, *received], []).changes(even_groups(1))
+    assert {entry.name: entry.state for _, entry in entries_in(changes)} == {
+        "ghost": "moved",
+        "bob": "pending",
+    }
+
+
+def ledger_of(shop: Shop) -> list:
+    return [image for group in shop.world.backup().images for image in group]
+
+
 def test_the_retry_of_a_rejected_request_does_not_take_back_an_assignment() -> None:
     shop = Shop()
     shop.pay("p1", None, buyer="ghost")
