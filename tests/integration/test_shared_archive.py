@@ -151,4 +151,4 @@ def test_a_damaged_page_leads_to_a_failover(machines):
             connection.execute("SELECT FROM probe")
     wait_for("the failover", lambda: n2.status()["storage"]["node"] == "n2", 40)
     assert play(n1) == {3}
-    assert [*storage.glob("replaced-*")]
+    wait_for("the damaged database to be set aside", lambda: [*storage.glob("replaced-*")], 40)

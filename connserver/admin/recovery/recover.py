@@ -99,6 +99,7 @@ def recover(
     """
     survey = Survey(admin, warn)
     survey.refuse_isolated_node()
+    survey.await_starting_database()
     owner = survey.foreign_owner(groups[0] if groups else 0)
     is_foreign = owner is not None
     if is_foreign and groups:

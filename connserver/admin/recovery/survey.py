@@ -31,6 +31,7 @@ from connserver.cluster.admin_api.status import GetStatus, GroupStatus
 from connserver.errors import ClusterError
 
 ARCHIVE_TIMEOUT_S: Final = 8.0
+DATABASE_START_TIMEOUT_S: Final = 60.0
 OWNER_EXIT_TIMEOUT_S: Final = 3.0
 """Longer than a node caches what it has read in the archive, so that a stale answer is not final."""
 
@@ -63,6 +64,16 @@ class Survey:
                 "healthy and serving all groups. Repair the network of this host. If those machines are "
                 "lost, start new ones with the same node names first"
             )
+
+    def await_starting_database(self) -> None:
+        """After a crash, PostgreSQL starts later than the nodes, and only it has a consistent state."""
+        if self._is_database_starting():
+            self._warn(f"Waiting up to {DATABASE_START_TIMEOUT_S:g} s for PostgreSQL to start.")
+            until(self._admin.clock, lambda: not self._is_database_starting(), DATABASE_START_TIMEOUT_S)
+
+    def _is_database_starting(self) -> bool:
+        storage = [each for each in self._admin.call(GetStatus()).processes if each.role == "storage"]
+        return any(each.state == "starting" and not each.reason_code for each in storage)
 
     def foreign_owner(self, group: int) -> ArchiveOwner | None:
         """Return the owner of the archive if it is another cluster. Raises ClusterError if that one runs."""
