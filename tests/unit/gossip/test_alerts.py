@@ -218,3 +218,4 @@ def test_groups_that_do_not_start_are_one_critical_alert_before_all_others(monke
     mesh.run(5.0)
     assert names(mesh) == [("game-down", "cluster"), ("node-dead", "node:n3")]
     assert mesh.result("n1", "status")["alerts"][0]["severity"] == "critical"
+    assert mesh.alerts("n1")[0].startswith("The game is down")
