@@ -72,7 +72,8 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     loading = [name for name in live if not _is_prepared(cluster, name, new, source.group)]
     text = f"loading group {new}: {len(live) - len(loading)} of {len(replicas)} workers are ready"
     logs = {name: row for name in live if (row := _position(cluster, name, new))}
-    has_log = 2 * sum(row.status in ABLE and row.era >= SPLIT_ERA for row in logs.values()) > len(replicas)
+    with_log = [name for name, row in logs.items() if row.status in ABLE and row.era >= SPLIT_ERA]
+    has_log = 2 * len(with_log) > len(replicas)
     if not has_log:
         absent = [name for name in replicas if name not in live]
         if listed := [name for name in absent if name in cluster.states]:
@@ -87,6 +88,9 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
             return Step(_record(groups, 2, text), StartLog(new, logs[first].view), node=first)
     if loading or not has_log:
         return Step(_record(groups, 2, text, _loading_problem(cluster, loading, new)))
+    # A majority opens the log. Until the third replica has joined, one crash would stop the new group.
+    if joining := [name for name in live if name not in with_log]:
+        return Step(_record(groups, 2, f"waiting until {joining[0]} has the log of group {new}"))
     problem = _source_problem(cluster, source)
     endpoints = [worker.endpoint for name in live if (worker := cluster.worker(name, new))]
     return Step(

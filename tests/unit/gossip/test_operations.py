@@ -7,8 +7,10 @@ import pytest
 from connserver.cluster.admin_api.status import UPGRADE_STEPS
 from connserver.cluster.messages import OperationRecord
 from connserver.config.shared import nodes_in
+from connserver.protocol.ids import SPLIT_ERA
 from gossip.alerts.registry import AFTER_S
 from gossip.consensus.records import DamagedLog
+from gossip.consensus.recovery import Recovery
 from tests.unit.gossip.operations_mesh import NODES, OperationsMesh, idle_mesh, settings
 
 HALVES = [0, 32_768]
@@ -100,6 +102,22 @@ def test_a_split_finishes_on_a_node_whose_log_was_once_damaged(victim: str) -> N
     mesh.until(lambda: len(mesh.running) == len(NODES) and mesh.is_idle)
     mesh.reserved = HALVES
     mesh.until(lambda: mesh.firsts == HALVES and mesh.is_idle)
+
+
+def test_a_split_waits_until_every_live_replica_has_the_new_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    mesh, proceed = idle_mesh(), Recovery._proceed
+
+    def join_except_on_n3(replica: Recovery) -> None:
+        if replica.me != "n3" or replica.era < SPLIT_ERA:
+            proceed(replica)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Recovery, "_proceed", join_except_on_n3)
+        mesh.reserved = HALVES
+        mesh.pass_time(4.0)
+        assert not mesh.split_requests
+        assert mesh.operations()["split"]["text"] == "waiting until n3 has the log of group 1"
+    mesh.until(lambda: mesh.firsts and mesh.is_idle)
 
 
 def test_waiting_workers_are_no_storage_problem_and_the_split_waits_for_the_archive() -> None:
