@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 FILES = engine.project(engine.LIBRARY, engine.HERE)
 GAME = FILES | {"driver.gd": FILES["relay_game.gd"]}
-PATIENCE_S = 180
+WAIT_S = 180
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +30,7 @@ def wait_for_line(printed: list[str], line: str) -> None:
         return [text for text in printed if "ERROR" in text or "FAILED" in text]
 
     try:
-        wait_for(f"the game to print {line!r}", lambda: line in printed or errors(), PATIENCE_S)
+        wait_for(f"the game to print {line!r}", lambda: line in printed or errors(), WAIT_S)
     finally:
         print(*printed, sep="\n")
     assert not errors()
