@@ -68,6 +68,8 @@ class FeatureLevel(IntEnum):
 
 KNOWN: Final = max(FeatureLevel)
 """The highest feature level that this release supports."""
+OLDEST: Final = FeatureLevel.UPDATES
+"""The lowest feature level at which this release runs. No code checks for it, or for a lower one."""
 LOG_FORMATS: Final = {FeatureLevel.FIRST: 3, FeatureLevel.RECONFIGURATION: 4}
 """The format of new write-ahead log segments, keyed by the feature level that introduces it."""
 SCHEMAS: Final = {FeatureLevel.FIRST: "0004"}
