@@ -1,4 +1,4 @@
-# Described in docs/internals/testing.md. Check changes with scripts/check-workflows.
+# Described in docs/internals/testing.md. Check changes with scripts/lint/check-workflows.
 name: CI
 
 on:

@@ -1,6 +1,6 @@
 """Creates and replaces files, also for root in the directories of the account that runs the cluster.
 
-`replacing` is the server's only way to replace a file, which scripts/lint_source.py enforces. What root
+`replacing` is the server's only way to replace a file, which scripts/lint/lint_source.py enforces. What root
 creates here belongs to the owner of its directory, unless the caller names another owner.
 
 Invariant: root follows another account's symbolic link only to something that this account owns. Otherwise a

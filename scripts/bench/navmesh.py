@@ -43,7 +43,7 @@ def bake(folder: Path, pairs: int, level: Path | None) -> None:
     """Let Godot write a mesh and its paths for each scene."""
     godot = shutil.which(os.environ.get("GODOT") or "godot")
     if godot is None:
-        sys.exit("Godot was not found; set GODOT to Godot 4.5+, which `scripts/fetch-godot DIR` fetches")
+        sys.exit("Godot was not found; set GODOT to Godot 4.5+, from `scripts/toolchains/fetch-godot DIR`")
     folder.mkdir(parents=True, exist_ok=True)
     script = Path(__file__).resolve().with_suffix(".gd")
     with tempfile.TemporaryDirectory() as project:

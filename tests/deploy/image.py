@@ -1,4 +1,4 @@
-"""Builds the image without Docker and runs a cluster in it: `scripts/try-image`.
+"""Builds the image without Docker and runs a cluster in it: `scripts/trials/try-image`.
 
 The steps of the Dockerfile are executed in root folders that begin with the packages of Debian's image.
 The container is a process in namespaces of its own, with the image's user, which has no name there. Needs

@@ -1,4 +1,4 @@
-"""The files in deploy/ are consistent with each other and with the source. `scripts/try-image` also builds
+"""The files in deploy/ agree with each other and with the source. `scripts/trials/try-image` also builds
 the image.
 """
 

@@ -1,7 +1,7 @@
 """`cs-cluster deploy`, against a server that is a set of namespaces.
 
 `ssh` and `systemctl` are stand-ins, and Python environments are linked to this source instead of being
-installed. `scripts/try-server` runs the real ones in a virtual machine.
+installed. `scripts/trials/try-server` runs the real ones in a virtual machine.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Every documented way to install ends with a played match. `scripts/try-install` adds other Pythons."""
+"""Every documented way to install ends with a played match.
+
+`scripts/trials/try-install` adds other Pythons.
+"""
 
 from __future__ import annotations
 

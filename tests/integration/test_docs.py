@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(1200)]
 def run_pages(*arguments: str | Path, **variables: str) -> None:
     postgres = find_programs(own_account(), shared.folder())  # nothing can be downloaded in the namespace
     done = subprocess.run(
-        [*private_loopback(), sys.executable, "scripts/readme-blocks", *arguments],
+        [*private_loopback(), sys.executable, "scripts/trials/readme-blocks", *arguments],
         cwd=ROOT,
         env={
             **os.environ,

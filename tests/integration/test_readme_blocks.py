@@ -1,4 +1,4 @@
-"""scripts/readme-blocks: it runs the commands of a document, and reports differences."""
+"""scripts/trials/readme-blocks: it runs the commands of a document, and reports differences."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 pytestmark = pytest.mark.integration
 
-SCRIPT = Path(__file__).resolve().parents[2] / "scripts/readme-blocks"
+SCRIPT = Path(__file__).resolve().parents[2] / "scripts/trials/readme-blocks"
 
 
 def run(folder: Path, document: str) -> tuple[int, str]:

@@ -222,7 +222,7 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     (three.world("first") / "web").mkdir()
     (three.world("first") / "web/index.html").write_text("first version")
     before = {"storage move": talk, "files publish": change_page, "config pull": apply_stale_file}
-    run_blocks(three, runpy.run_path(str(ROOT / "scripts/readme-blocks")), before)
+    run_blocks(three, runpy.run_path(str(ROOT / "scripts/trials/readme-blocks")), before)
 
     def are_routes_ready() -> bool:
         status, output = three.run("fourth", "cs-cluster routes --json")

@@ -27,7 +27,7 @@ from tests.support import fake_gateway
 from tests.support.tracing import tracing
 
 ROOT = Path(__file__).parents[2]
-GENERATOR = runpy.run_path(str(ROOT / "scripts" / "api-reference"))
+GENERATOR = runpy.run_path(str(ROOT / "scripts" / "generate" / "api-reference"))
 TYPE_ALIASES = ("connserver.model", "connserver.plugin.context")
 """Modules from which the reference documents only type aliases, which need no example."""
 ENTRIES = {
@@ -59,7 +59,7 @@ ARGUMENTS = {str: "lamp", int: 20, bytes: b"lamp", dict[str, int]: {"lamp": 20}}
 @pytest.mark.parametrize("page", GENERATOR["PAGES"], ids=lambda page: page.path)
 def test_the_reference_matches_the_docstrings(page: Any) -> None:
     if (ROOT / page.path).read_text(encoding="utf-8") != GENERATOR["render"](page):
-        pytest.fail(f"{page.path} is out of date; run scripts/api-reference and commit the result")
+        pytest.fail(f"{page.path} is out of date; run scripts/generate/api-reference and commit the result")
 
 
 def test_every_public_name_is_in_the_reference() -> None:

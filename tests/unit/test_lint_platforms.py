@@ -4,8 +4,8 @@ import ast
 
 import pytest
 
-from scripts.lint_platforms import problems
-from scripts.platform_names import names
+from scripts.generate.platform_names import names
+from scripts.lint.lint_platforms import problems
 
 
 @pytest.mark.parametrize(

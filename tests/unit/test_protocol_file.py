@@ -13,7 +13,7 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import RESERVED
 from gateway.connection.input_frames import MAX_INPUT_BYTES
 from partition.features.sessions.builtins import BUILTINS
-from scripts import protocol_tables
+from scripts.generate import protocol_tables
 
 ROOT = Path(__file__).parents[2]
 SPECIFICATION = json.loads((ROOT / "connserver/protocol.json").read_text())
@@ -62,4 +62,4 @@ def test_the_netcode_page_names_every_constant() -> None:
 def test_generated_files_are_current() -> None:
     files = protocol_tables.generated_files()
     outdated = [path for path, text in files.items() if path.read_text(encoding="utf-8") != text]
-    assert not outdated, "run scripts/protocol_tables.py, then scripts/minify"
+    assert not outdated, "run scripts/generate/protocol_tables.py, then scripts/generate/minify"

@@ -12,7 +12,7 @@ from packaging.version import Version
 
 from connserver import __version__
 from connserver.cli import group
-from scripts.copy_version import COPIES, with_current_version
+from scripts.generate.copy_version import COPIES, with_current_version
 from tests.support.commits import CHANGELOG, RELEASE_COMMITS, ROOT
 
 
@@ -23,7 +23,7 @@ def test_the_command_line_prints_the_version() -> None:
 @pytest.mark.parametrize("name", COPIES)
 def test_the_copies_are_current(name: str) -> None:
     text = (ROOT / name).read_text(encoding="utf-8")
-    assert text == with_current_version(name), "run .venv/bin/python scripts/copy_version.py"
+    assert text == with_current_version(name), "run .venv/bin/python scripts/generate/copy_version.py"
 
 
 def test_the_changelog_begins_with_this_version_and_has_the_commits_of_all_others() -> None:

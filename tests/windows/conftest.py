@@ -1,4 +1,7 @@
-"""A fresh clone under Wine, driven from Linux through `cs.cmd`. `scripts/try-windows` runs these tests."""
+"""A fresh clone under Wine, driven from Linux through `cs.cmd`.
+
+`scripts/trials/try-windows` runs these tests.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ class Windows:
 @pytest.fixture(scope="session")
 def windows():
     if "WINE_DIR" not in os.environ:
-        pytest.skip(f"{NOT_APPLICABLE}scripts/try-windows runs it under Wine")
+        pytest.skip(f"{NOT_APPLICABLE}scripts/trials/try-windows runs it under Wine")
     folder = Path(os.environ["WINE_DIR"])
     home = folder / "prefix" / "drive_c" / HOME
     shutil.rmtree(home, ignore_errors=True)

@@ -261,7 +261,7 @@ export class Client extends Shares {
     try {
       // Servers of earlier releases refuse the newer arguments.
       const retry = fields => error => {
-        if (error.error !== "bad_argument") throw error;  // not Promise.reject, which scripts/minify would rename
+        if (error.error !== "bad_argument") throw error;  // not Promise.reject, which scripts/generate/minify would rename
         return this.join(name, fields);
       };
       const room = await this.join(name, { chunks, floors: true }).catch(retry({ chunks })).catch(retry());

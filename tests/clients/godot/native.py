@@ -22,7 +22,7 @@ def started(files: dict[str, bytes], *options: str) -> Iterator[subprocess.Popen
     name = os.environ.get("GODOT") or "godot"
     program = shutil.which(name)
     if program is None:
-        pytest.skip(f"{name} was not found; set GODOT to Godot 4.4+, which `scripts/fetch-godot DIR` fetches")
+        pytest.skip(f"{name} is missing; set GODOT to Godot 4.4+, from `scripts/toolchains/fetch-godot DIR`")
     with tempfile.TemporaryDirectory() as home:
         project = Path(home) / "project"
         for path, data in files.items():

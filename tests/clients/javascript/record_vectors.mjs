@@ -1,6 +1,6 @@
 // Prints tests/clients/netcode_vectors.json: what the JavaScript library makes of the scenarios below.
 // docs/reference/netcode.md describes the format. netcode.test.mjs checks independently that this behavior is right.
-// After changing an algorithm, run scripts/minify, and save this script's output as tests/clients/netcode_vectors.json.
+// After changing an algorithm, run scripts/generate/minify, and save this script's output as tests/clients/netcode_vectors.json.
 import { connect, random, time, warnings } from "./harness.mjs";
 import { Clock } from "../../../clients/javascript/src/clock.js";
 

@@ -1,6 +1,6 @@
 // Prints tests/clients/world_vectors.json: what the JavaScript library makes of the scenarios below.
 // docs/reference/netcode.md describes the format. world.test.mjs checks independently that this behavior is right.
-// After changing an algorithm, run scripts/minify, and save this script's output as tests/clients/world_vectors.json.
+// After changing an algorithm, run scripts/generate/minify, and save this script's output as tests/clients/world_vectors.json.
 import { time } from "./harness.mjs";
 import { OFFSET, OTHER_ZONE, chunk, enter, frame, hero, orc, settle, upkeep, whole } from "./world_harness.mjs";
 

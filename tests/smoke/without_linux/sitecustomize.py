@@ -9,7 +9,7 @@ import importlib
 import socket
 import sys
 
-# Generated from typeshed by scripts/platform_names.py.
+# Generated from typeshed by scripts/generate/platform_names.py.
 ONLY_LINUX = {
     "errno": """
         EADV EBADE EBADFD EBADR EBADRQC EBADSLT EBFONT ECHRNG ECOMM EDEADLOCK EDOTDOT EHWPOISON EISNAM

@@ -6,19 +6,19 @@ import gzip
 import hashlib
 from importlib.resources import files
 
-from scripts.bundle_javascript import bundle
+from scripts.generate.bundle_javascript import bundle
 
 SOURCE = files("connserver.client").joinpath("connserver.js").read_bytes()
 SHIPPED = files("connserver.client").joinpath("connserver.min.js").read_bytes()
 
 
 def test_the_single_file_is_built_from_the_modules() -> None:
-    assert SOURCE.decode() == bundle(), "run scripts/minify"
+    assert SOURCE.decode() == bundle(), "run scripts/generate/minify"
 
 
 def test_the_minified_file_is_built_from_the_source() -> None:
     digest = hashlib.sha256(SOURCE).hexdigest()[:16]
-    assert SHIPPED.startswith(f"// connserver.js {digest},".encode()), "run scripts/minify"
+    assert SHIPPED.startswith(f"// connserver.js {digest},".encode()), "run scripts/generate/minify"
 
 
 def test_the_minified_file_is_small() -> None:

@@ -1,4 +1,7 @@
-"""Plugins can use the syntax of Pythons newer than 3.11. `scripts/try-python` runs these tests with one."""
+"""Plugins can use the syntax of Pythons newer than 3.11.
+
+`scripts/trials/try-python` runs these tests with one.
+"""
 
 from __future__ import annotations
 

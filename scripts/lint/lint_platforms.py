@@ -6,7 +6,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-from scripts.platform_names import IMITATION, MODULES, current_imitation, unportable_names
+from scripts.generate.platform_names import IMITATION, MODULES, current_imitation, unportable_names
 from tests.support.source_tree import source_files, syntax_tree
 
 MISSING_SOMEWHERE = {
@@ -31,7 +31,7 @@ def unportable_code() -> Iterator[str]:
         for line, problem in problems(syntax_tree(path), is_system=module.startswith("connserver.system")):
             yield f"{module}:{line}: {problem}"
     if IMITATION.read_text("utf-8") != current_imitation():
-        yield "the imitation of macOS is outdated; run: .venv/bin/python scripts/platform_names.py"
+        yield "the imitation of macOS is outdated; run: .venv/bin/python scripts/generate/platform_names.py"
 
 
 def problems(tree: ast.AST, *, is_system: bool = False) -> Iterator[tuple[int, str]]:

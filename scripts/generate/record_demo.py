@@ -1,6 +1,6 @@
 """Records the README's animation: the demo page during a drill, in real time. Needs Chromium and ffmpeg.
 
-    .venv/bin/python scripts/record_demo.py [docs/failover.gif]
+    .venv/bin/python scripts/generate/record_demo.py [docs/failover.gif]
 
 The cluster has the repository's settings, on free ports. Run this on an idle machine, because the page shows
 the pause that it measures.
@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.console.page.tab import Tab
 from tests.support.browser import CHROMIUM

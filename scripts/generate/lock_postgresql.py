@@ -1,6 +1,6 @@
 """Write connserver/storage/postgresql.lock, which pins the packages of the embedded PostgreSQL.
 
-    .venv/bin/python scripts/lock_postgresql.py
+    .venv/bin/python scripts/generate/lock_postgresql.py
 
 It pins the newest conda-forge packages. A platform that has none in the index is left out, and resolves its
 packages at install time. Run the tests before you commit the new file.

@@ -1,6 +1,6 @@
 """Copy `connserver.__version__` into the client packages, which are built and installed without the server.
 
-    .venv/bin/python scripts/copy_version.py
+    .venv/bin/python scripts/generate/copy_version.py
 
 A test fails while a copy is out of date.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from connserver import __version__
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 COPIES = {
     "clients/javascript/package.json": r'(?<=^  "version": ")[^"]+',
     "clients/javascript/README.md": r"(?<=connserver-)\S+(?=\.tgz)",
@@ -27,7 +27,7 @@ def with_current_version(name: str) -> str:
     text = (ROOT / name).read_text(encoding="utf-8")
     text, count = re.subn(COPIES[name], __version__, text, flags=re.MULTILINE)
     if not count:
-        raise ValueError(f"{name} has no version; update COPIES in scripts/copy_version.py")
+        raise ValueError(f"{name} has no version; update COPIES in scripts/generate/copy_version.py")
     return text
 
 

@@ -13,9 +13,9 @@ from radon.visitors import ComplexityVisitor
 
 from connserver.console.operations import OPERATIONS
 from connserver.protocol.records import Record, Row
-from scripts.lint_dependencies import undeclared_imports
-from scripts.lint_platforms import unportable_code
-from scripts.reference_tables import generated_pages
+from scripts.generate.reference_tables import generated_pages
+from scripts.lint.lint_dependencies import undeclared_imports
+from scripts.lint.lint_platforms import unportable_code
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
 from tests.support.docs import DOCS, anchor_of, anchors
 from tests.support.source_tree import ROOT, import_server, source_files, syntax_tree
@@ -231,7 +231,8 @@ def dead_manual_references() -> Iterator[str]:
 def outdated_tables() -> Iterator[str]:
     for page, text in generated_pages():
         if page.read_text(encoding="utf-8") != text:
-            yield f"{page.relative_to(ROOT)} is out of date; run .venv/bin/python scripts/reference_tables.py"
+            command = ".venv/bin/python scripts/generate/reference_tables.py"
+            yield f"{page.relative_to(ROOT)} is out of date; run {command}"
 
 
 if __name__ == "__main__":

@@ -61,4 +61,5 @@ def undeclared_imports() -> Iterator[str]:
         for name in sorted(names):
             if declared[extra].isdisjoint(map(canonicalize_name, distributions.get(name, [name]))):
                 group = f"the extra `{extra}`" if extra else "`dependencies`"
-                yield f"{module} imports {name}; add it to {group} in pyproject.toml, and run scripts/lock"
+                remedy = f"add it to {group} in pyproject.toml, and run scripts/generate/lock"
+                yield f"{module} imports {name}; {remedy}"

@@ -1,6 +1,6 @@
 """Reads from typeshed which names of the standard library an operating system lacks.
 
-    .venv/bin/python scripts/platform_names.py
+    .venv/bin/python scripts/generate/platform_names.py
 
 That rewrites the list in the imitation of macOS, which must also work where mypy's typeshed is not installed.
 """
@@ -17,7 +17,7 @@ from pathlib import Path
 import mypy
 
 TYPESHED = Path(mypy.__path__[0], "typeshed", "stdlib")
-IMITATION = Path(__file__).resolve().parents[1] / "tests/smoke/without_linux/sitecustomize.py"
+IMITATION = Path(__file__).resolve().parents[2] / "tests/smoke/without_linux/sitecustomize.py"
 MODULES = ("errno", "fcntl", "mmap", "os", "resource", "select", "signal", "socket", "termios", "time")
 PLATFORMS = ("linux", "darwin", "win32")
 
