@@ -60,8 +60,8 @@ class Blocks(Part):
         PART: ClassVar[Blocks]
 
         player: str
-        names: list[str] = []  # noqa: RUF012  # copied for each object
-        erased: list[str] = []  # noqa: RUF012  # the pseudonyms of blocked players who were erased
+        names: list[str] = []  # copied for each object
+        erased: list[str] = []  # the pseudonyms of blocked players who were erased
 
         def mentioned_players(self) -> list[str]:
             return self.names

@@ -86,11 +86,11 @@ class Leaderboard(Part):
     class _Board(Retained):
         """The rows as parallel lists, which cost a tenth of a list of dicts. Ties go to the earlier score."""
 
-        players: list[str] = []  # noqa: RUF012  # copied for each object
-        scores: list[int] = []  # noqa: RUF012
-        shown: list[str] = []  # noqa: RUF012  # display names; boards of earlier releases have none
-        pictures: list[str] = []  # noqa: RUF012
-        times: list[float] = []  # noqa: RUF012  # each score's `sent_at`, from `FeatureLevel.RETRIES` on
+        players: list[str] = []  # copied for each object
+        scores: list[int] = []
+        shown: list[str] = []  # display names; boards of earlier releases have none
+        pictures: list[str] = []
+        times: list[float] = []  # each score's `sent_at`, from `FeatureLevel.RETRIES` on
 
     @part.kind("door", undo="skip")
     class _Filter(Object):

@@ -87,10 +87,10 @@ class Mentions(Part):
     @part.kind("mentions", index=["player"], undo="skip")
     class MentionIndex(Object):
         player: str
-        holders: dict[str, str] = {}  # noqa: RUF012  # object ID: class name, oldest first
-        lasting: list[str] = []  # noqa: RUF012  # the IDs of the holders that outlast an erasure
-        incomplete: list[str] = []  # noqa: RUF012  # class names of dropped entries
-        copied: list[str] = []  # noqa: RUF012  # the profile last copied to all of these holders
+        holders: dict[str, str] = {}  # object ID: class name, oldest first
+        lasting: list[str] = []  # the IDs of the holders that outlast an erasure
+        incomplete: list[str] = []  # class names of dropped entries
+        copied: list[str] = []  # the profile last copied to all of these holders
         added_at: float = 0.0  # when a holder last registered
 
         def remove(self, holder: str) -> None:

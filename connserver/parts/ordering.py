@@ -66,7 +66,7 @@ class Stamps(part.Part):
 
     @part.kind("stamp", undo="skip")
     class _Table(Object):
-        times: dict[str, float] = {}  # noqa: RUF012  # copied for each object
+        times: dict[str, float] = {}  # copied for each object
 
     def is_overtaken(self, ctx: Context, sent_at: float, *subjects: str) -> bool:
         """Whether a call that was sent later has changed any of these subjects in this partition."""

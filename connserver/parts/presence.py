@@ -82,8 +82,8 @@ class Presence(Part):
         PART: ClassVar[Presence]
 
         owner: str
-        friends: list[Friend] = []  # noqa: RUF012  # copied for each object
-        requests: list[str] = []  # noqa: RUF012  # login names, the oldest first
+        friends: list[Friend] = []  # copied for each object
+        requests: list[str] = []  # login names, the oldest first
         notices: int = 0
         notices_since: float = 0.0
 
@@ -122,7 +122,7 @@ class Presence(Part):
         """
 
         owner: str
-        awaited: dict[str, bool] = {}  # noqa: RUF012  # copied for each object
+        awaited: dict[str, bool] = {}  # copied for each object
 
     def __init__(self, plugin: Plugin, name: str) -> None:
         self._mentions = Mentions(plugin, name)

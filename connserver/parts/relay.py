@@ -79,8 +79,8 @@ class Relay(Part):
         is_locked: bool = shared(False)
         awaits_host: bool = shared(False)  # the host has not reacted to the latest client
         is_host_silent: bool = False
-        sessions: dict[str, str] = {}  # noqa: RUF012  # by peer ID; they exceed the range of an `int` field
-        retired: list[int] = []  # noqa: RUF012
+        sessions: dict[str, str] = {}  # by peer ID; they exceed the range of an `int` field
+        retired: list[int] = []
         max_clients: int = MAX_PLAYERS
 
         # --- membership ---

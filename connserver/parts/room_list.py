@@ -70,9 +70,9 @@ class RoomList(Part):
         """The maps have the same keys: the names of the rooms, oldest first."""
 
         last: int = 0  # the number of the newest room
-        numbers: dict[str, int] = {}  # noqa: RUF012  # copied for each object
-        values: dict[str, str] = {}  # noqa: RUF012  # of the field `by`
-        shown: dict[str, dict[str, Any]] = {}  # noqa: RUF012
+        numbers: dict[str, int] = {}  # copied for each object
+        values: dict[str, str] = {}  # of the field `by`
+        shown: dict[str, dict[str, Any]] = {}
         chars: int = 0  # the total size of the entries
         by: str | None = None  # with which `values` and `chars` were computed
         probed: int = 0  # the number of the room that was probed last

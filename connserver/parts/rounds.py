@@ -58,7 +58,7 @@ class Rounds(RoomObject):
     """Whether a round is in progress. Shared with all members."""
     ready: dict[str, bool] = shared({})
     """The ready flag of each member who is present, by member key. Shared with all members."""
-    removed: list[str] = []  # noqa: RUF012  # copied for each object
+    removed: list[str] = []  # copied for each object
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

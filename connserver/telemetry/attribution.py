@@ -41,7 +41,7 @@ class _PartialLine(threading.local):
     """The incomplete line that a thread has printed so far."""
 
     text = ""
-    fields: dict[str, str] = {}  # noqa: RUF012  # replaced, never changed
+    fields: dict[str, str] = {}  # replaced, never changed
 
 
 class PrintLogger(io.TextIOBase):

@@ -37,7 +37,7 @@ def game(wall_undo="reverse") -> Plugin:
 
     @plugin.kind("wall", undo=wall_undo)
     class Wall(Object):
-        posts: list[dict[str, str]] = []  # noqa: RUF012
+        posts: list[dict[str, str]] = []
         rules: str = "Be kind. " * 200  # so large that the history stores patches
 
     @plugin.internal(create=True)

@@ -27,7 +27,7 @@ smithy = Plugin("smithy", version="1")
 
 @smithy.kind("player")
 class Smith(Object):
-    bag: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
     rest: int = 0
 
 

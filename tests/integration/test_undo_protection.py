@@ -38,8 +38,8 @@ plugin = Plugin("shop", version="1")
 @plugin.kind("player")
 class Player(Object):
     gold: int = 100
-    bag: list[str] = []  # noqa: RUF012
-    queue: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
+    queue: list[str] = []
     held: str = ""
     email: str = sensitive("")
 
@@ -421,7 +421,7 @@ class Member(Object):
 
 
 class Guild(Object):
-    members: list[str] = []  # noqa: RUF012
+    members: list[str] = []
     bank: int = 0
 
 

@@ -25,7 +25,7 @@ plugin, TIMEOUTS = Plugin("mail", "1"), Counter()
 class Player(Object):
     sent: int = 0
     gold: int = 0
-    inbox: list[tuple[str, int]] = []  # noqa: RUF012
+    inbox: list[tuple[str, int]] = []
 
 
 def receive(me, sender, number, key):

@@ -13,8 +13,8 @@ plugin = Plugin("bank", version="1")
 
 @plugin.kind("purse")
 class Purse(Object):
-    coins: list[int] = []  # noqa: RUF012
-    receipts: list[int] = []  # noqa: RUF012
+    coins: list[int] = []
+    receipts: list[int] = []
 
 
 @plugin.method("bank.mint")

@@ -23,7 +23,7 @@ def game(*, is_broken: bool = False, reward_at: str = "00:00", places: int = 100
 
     @plugin.kind("player")
     class Player(Object):
-        prizes: list[int] = []  # noqa: RUF012
+        prizes: list[int] = []
 
     @plugin.kind("draw")
     class Draw(Object):

@@ -51,7 +51,7 @@ def job_game(service: Any, *, text_type: type = str, **options: Any) -> Plugin:
     @plugin.kind("player")
     class Player(Object):
         paid: int = 0
-        results: list[Any] = []  # noqa: RUF012
+        results: list[Any] = []
 
     @plugin.internal
     def done(ctx: Context, me: Player, result: Result) -> Result:
@@ -109,7 +109,7 @@ def job_game(service: Any, *, text_type: type = str, **options: Any) -> Plugin:
     @plugin.room("hall")
     class Hall(RoomObject):
         paid: int = 0
-        results: list[Any] = []  # noqa: RUF012
+        results: list[Any] = []
 
         def on_leave(self, ctx: Context, member: Member) -> None:
             self.ask(ctx, member)
@@ -125,7 +125,7 @@ def job_game(service: Any, *, text_type: type = str, **options: Any) -> Plugin:
     @World(plugin, "land", TileMap.empty(256, 8)).avatar("hero")
     class Hero(Avatar):
         paid: int = 0
-        results: list[Any] = []  # noqa: RUF012
+        results: list[Any] = []
 
         @method("land.ask")
         def ask(self, ctx: Context, wait: bool = True) -> Reply | None:

@@ -24,7 +24,7 @@ def village_game(rule: Callable[[Any, Context], Any] = admits_guests, *, schema:
     class Village(Object):
         wood: int = shared(0)
         news: list[str] = shared([])
-        guests: set[str] = set()  # noqa: RUF012
+        guests: set[str] = set()
 
         def on_watch(self, ctx: Context) -> Any:
             return rule(self, ctx)

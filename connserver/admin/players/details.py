@@ -74,7 +74,7 @@ class PlayerDetails(AdminRecord):
     avatars: list[AvatarRow]
     problem: str = ""
     """Why nothing but `player` could be read, if so."""
-    refusals: list[PurchaseRow] = []  # noqa: RUF012
+    refusals: list[PurchaseRow] = []
     """The latest receipts that got no purchase record."""
 
 

@@ -38,7 +38,7 @@ class ZoneRow(AdminRecord):
     ghosts: int = 0
     load: float = 0.0
     """The fraction of one core that its ticks and inputs took in the last second."""
-    positions: list[tuple[float, float]] = []  # noqa: RUF012
+    positions: list[tuple[float, float]] = []
     """Where some of its players are."""
 
 

@@ -54,7 +54,7 @@ class Contact(Object):
     email: str = sensitive("")
     pending_email: str = sensitive("")
     language: str = ""
-    devices: list[str] = []  # noqa: RUF012  # copied for each object
+    devices: list[str] = []  # copied for each object
     """The `device_hash` of each device that has entered a code from `email`."""
     generation: int = 0
     """The last verified password generation. An undo or an upgrade can leave the record's behind it."""

@@ -28,12 +28,12 @@ class AccountRecord(Object):
     player: str
     name: str = ""
     """Set before the name is claimed, so that a deletion in between releases it."""
-    identities: list[str] = []  # noqa: RUF012  # copied for each object
-    browsers: list[str] = []  # noqa: RUF012
+    identities: list[str] = []  # copied for each object
+    browsers: list[str] = []
     """The devices that can log in, each named by the login name of its own guest, or by its `device_hash`."""
-    linking: list[str] = []  # noqa: RUF012
+    linking: list[str] = []
     """Identities that are being claimed, so that a sign-out or deletion in between releases them."""
-    links: dict[str, Link] = {}  # noqa: RUF012
+    links: dict[str, Link] = {}
     """The details of each linked identity, by `identity_id`."""
     generation: int = 0
     """The password generation at which other devices were last signed out."""

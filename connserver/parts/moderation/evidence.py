@@ -38,8 +38,8 @@ class Activity(Object):
     """A player's recent lines and the times of their recent reports, in the player's partition."""
 
     player: str
-    said: list[SaidLine] = []  # noqa: RUF012  # copied for each object
-    reported_at: list[float] = []  # noqa: RUF012
+    said: list[SaidLine] = []  # copied for each object
+    reported_at: list[float] = []
 
     def record_line(self, text: str, now: float) -> None:
         """Keep a line as evidence, or raise `Refused` if there is no room for it yet."""

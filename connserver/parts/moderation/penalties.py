@@ -84,10 +84,10 @@ class Penalties(Part):
         player: str
         mute: Penalty | None = None
         ban: Penalty | None = None
-        said: list[str] = []  # noqa: RUF012  # evidence from before `FeatureLevel.PRIVACY`
+        said: list[str] = []  # evidence from before `FeatureLevel.PRIVACY`
         speaks_at: float = 0.0  # when the waiting time for new players ends
         waits_since: float = 0.0
-        judged_at: dict[str, float] = {}  # noqa: RUF012  # when each penalty was last imposed or lifted
+        judged_at: dict[str, float] = {}  # when each penalty was last imposed or lifted
 
         def mentioned_players(self) -> list[str]:
             names = (penalty["by"] for penalty in (self.mute, self.ban) if penalty)

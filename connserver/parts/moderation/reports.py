@@ -75,7 +75,7 @@ class Reports(Part):
     @part.kind("desk", undo="skip")
     class Queue(Object):
         last: int = 0  # the highest case number so far
-        pages: dict[str, int] = {}  # noqa: RUF012  # the number of cases on each page that has any
+        pages: dict[str, int] = {}  # the number of cases on each page that has any
         counted: int = 0  # differs from `last` after a release without `pages` has filed reports
 
     @part.kind("case", index=["player", "page"], undo="skip")
@@ -86,8 +86,8 @@ class Reports(Part):
         page: int = 0
         number: int = 0
         count: int = 0
-        reports: list[Report] = []  # noqa: RUF012
-        said: list[str] = []  # noqa: RUF012
+        reports: list[Report] = []
+        said: list[str] = []
 
         def evidence(self) -> list[str]:
             """Return the distinct lines of all reports. Older cases store them only in `reports`."""

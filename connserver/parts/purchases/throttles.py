@@ -23,7 +23,7 @@ class Throttles(part.Part):
         count: int = 0
         verifying: int = 0
         """The receipts that are at the store, and may all turn out to be invalid."""
-        currencies: dict[str, str] = {}  # noqa: RUF012
+        currencies: dict[str, str] = {}
         """The wallets that were looked up in this window."""
 
     def find(self, ctx: Context, me: Object) -> Throttle | None:

@@ -34,7 +34,7 @@ class Unclaimed(part.Part):
 
     @part.kind("unclaimed", undo="skip")
     class List(Object):
-        entries: dict[str, dict[str, Any]] = {}  # noqa: RUF012
+        entries: dict[str, dict[str, Any]] = {}
         proofs: dict[str, dict[str, str]] = sensitive({})
         """The `receipt` and the `token` of each entry, where they are known."""
 

@@ -96,12 +96,12 @@ class RankedMatch(RoomObject):
     """When each disconnected player forfeits, in Unix seconds, by member key."""
     places: list[int] = shared([])
     """Each team's place, counted from 1. It is 0 while the team is playing."""
-    ranked_seats: dict[str, Seat] = {}  # noqa: RUF012  # by member key
-    ranked_unsettled: dict[str, dict[str, str]] = {}  # noqa: RUF012  # member key → profile
-    ranked_leavers: dict[str, str] = {}  # noqa: RUF012  # member key → user, if they left before the start
+    ranked_seats: dict[str, Seat] = {}  # by member key
+    ranked_unsettled: dict[str, dict[str, str]] = {}  # member key → profile
+    ranked_leavers: dict[str, str] = {}  # member key → user, if they left before the start
     ranked_owes_end: bool = False  # whether `end_match` has yet to succeed
-    ranked_forfeits: list[str] = []  # noqa: RUF012
-    ranked_excused: list[str] = []  # noqa: RUF012  # the players who have not returned from a long outage
+    ranked_forfeits: list[str] = []
+    ranked_excused: list[str] = []  # the players who have not returned from a long outage
     ranked_downtime: float = 0.0  # since the last check that found nobody away, or excused them
 
     # --- for the game ---

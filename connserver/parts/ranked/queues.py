@@ -66,7 +66,7 @@ class Queues(Part):
         has_paused: bool = False
         clock: float = 0.0
         woke_at: float = 0.0  # the Unix time at which `clock` was right
-        withdrawn: list[str] = []  # noqa: RUF012  # searches that had no ticket when they were withdrawn
+        withdrawn: list[str] = []  # searches that had no ticket when they were withdrawn
 
     @part.kind("ticket", index=["key", "queue", "rating", "expires"], undo="skip")
     class Ticket(Object):
@@ -76,8 +76,8 @@ class Queues(Part):
         since: float = 0.0
         expires: float | None = None
         rating: float | None = None  # None hides the ticket from sweeps while a player is missing
-        entrants: list[Entrant] = []  # noqa: RUF012  # copied for each object
-        reported_at: dict[str, float] = {}  # noqa: RUF012  # of each search's last `set_online`
+        entrants: list[Entrant] = []  # copied for each object
+        reported_at: dict[str, float] = {}  # of each search's last `set_online`
 
     def __init__(
         self,

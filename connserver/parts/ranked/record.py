@@ -62,7 +62,7 @@ class Record(Object):
     party: Ref[Object] | None = None
     ticket: str = ""  # empty until the party's room has answered
     room: str = ""
-    abandoned: list[str] = []  # noqa: RUF012  # searches whose room has ended, and whose rating may be parked
+    abandoned: list[str] = []  # searches whose room has ended, and whose rating may be parked
     offer: Ref[Object] | None = None  # of a rematch, which the player has accepted if they are searching
     offer_queue: str = ""
     rematches: int = 0  # accepted since the last search in a queue

@@ -52,8 +52,8 @@ class Rematches(Part):
     @part.kind("offer", undo="skip")
     class Offer(Object):
         queue: str
-        invitees: dict[str, Invitee] = {}  # noqa: RUF012  # by record
-        accepted: dict[str, Entrant] = {}  # noqa: RUF012  # by record
+        invitees: dict[str, Invitee] = {}  # by record
+        accepted: dict[str, Entrant] = {}  # by record
 
     def __init__(self, plugin: Plugin, name: str, rules: RematchRules) -> None:
         self._rules = rules

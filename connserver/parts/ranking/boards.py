@@ -72,7 +72,7 @@ class Boards(Part):
         epoch: int = 0
         paid: int = -1  # the number of rows whose prizes were sent; -1 until the first is
         prizes: int = -1  # the number of rows that get a prize; set when the first is sent
-        unused: list[Ref[Page]] = []  # noqa: RUF012  # pages to delete
+        unused: list[Ref[Page]] = []  # pages to delete
         tracked: bool = False  # whether every row is known to its player's standing
         cleared_at: float = 0.0  # when the last `clear` was sent
         is_restoring: bool = False  # whether `unused` may have rows that overtook that `clear`

@@ -36,20 +36,20 @@ def sort_key(score: int, time: float, player: str, *, lowest: bool) -> Key:
 class Page(Object):
     """Consecutive rows, as parallel lists."""
 
-    players: list[str] = []  # noqa: RUF012  # copied for each object
-    scores: list[int] = []  # noqa: RUF012
-    times: list[float] = []  # noqa: RUF012  # when the scores were reached
-    shown: list[str] = []  # noqa: RUF012
-    pictures: list[str] = []  # noqa: RUF012
+    players: list[str] = []  # copied for each object
+    scores: list[int] = []
+    times: list[float] = []  # when the scores were reached
+    shown: list[str] = []
+    pictures: list[str] = []
 
 
 class Root(Object):
     """The pages of a board, as parallel lists. No page is empty."""
 
-    pages: list[Ref[Page]] = []  # noqa: RUF012  # copied for each object
-    counts: list[int] = []  # noqa: RUF012  # the number of rows on each page
-    firsts: list[list[Any]] = []  # noqa: RUF012  # the key of each page's first row
-    cancelled: list[str] = []  # noqa: RUF012  # the tags of keys that were removed, but not found
+    pages: list[Ref[Page]] = []  # copied for each object
+    counts: list[int] = []  # the number of rows on each page
+    firsts: list[list[Any]] = []  # the key of each page's first row
+    cancelled: list[str] = []  # the tags of keys that were removed, but not found
 
 
 class PagedOrder:

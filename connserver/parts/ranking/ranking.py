@@ -100,7 +100,7 @@ class Ranking(Part):
         sent_at: float = 0.0  # when `score` was submitted
         previous: Entry | None = None  # of the season before `season`
         previous_sent_at: float = 0.0
-        prizes: dict[str, Prize] = {}  # noqa: RUF012  # by season
+        prizes: dict[str, Prize] = {}  # by season
         awarded: str = ""  # the season of the last prize
 
     def __init__(

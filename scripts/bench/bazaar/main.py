@@ -8,8 +8,8 @@ plugin = Plugin("bazaar", version="1.0.0")
 @plugin.kind("player")
 class Player(Object):
     gold: int = 0
-    offers: dict[str, int] = {}  # noqa: RUF012
-    bag: list[str] = []  # noqa: RUF012
+    offers: dict[str, int] = {}
+    bag: list[str] = []
 
     def spend(self, price: int) -> None:
         if not 0 <= price <= self.gold:

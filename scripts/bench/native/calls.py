@@ -39,7 +39,7 @@ def in_python() -> Plugin:
     class Counter(Object):
         count: int = 0
         name: str = "somebody"
-        bag: list[str] = []  # noqa: RUF012
+        bag: list[str] = []
 
     @plugin.method("echo.nothing")
     def nothing(ctx: Context, me: Object) -> None: ...

@@ -10,7 +10,7 @@ class Player(Object):
     gold: int = 0
     trades: int = 0
     traded_at: float = 0.0
-    bag: dict[str, int] = {}  # noqa: RUF012
+    bag: dict[str, int] = {}
 
 
 @plugin.kind("crop", index=["owner"])

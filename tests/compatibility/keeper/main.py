@@ -1,5 +1,4 @@
 """Stores one of everything that a plugin can store. Part of the data of a release: do not change it."""
-# ruff: noqa: RUF012 - the defaults of a kind's fields are copied for each object
 
 import sys
 from typing import Any

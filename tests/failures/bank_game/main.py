@@ -5,8 +5,6 @@ Ticks, brains and ordinary handlers move coins between `gold` and `savings`, so 
 their work changes the total.
 """
 
-# ruff: noqa: RUF012
-
 from connserver import Context, Member, Object, Plugin, Ref, Refused, Result, RoomObject, every, method
 from connserver.world import Avatar, Entity, TileMap, World
 

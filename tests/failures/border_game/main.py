@@ -5,8 +5,6 @@ exactly what the heroes started with and what the mint has recorded. Heroes also
 borders, each for one piece of wood.
 """
 
-# ruff: noqa: RUF012
-
 from connserver import Context, Object, Plugin, Reply, Result, method
 from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 

@@ -20,8 +20,8 @@ class Tally(Object):
     rung: int = 0
     mass: str = ""
     mood: int = transient(0)
-    cells: dict[str, int] = {}  # noqa: RUF012
-    purse: list[int] = []  # noqa: RUF012
+    cells: dict[str, int] = {}
+    purse: list[int] = []
     lots: int = 0
 
 
@@ -29,7 +29,7 @@ class Tally(Object):
 class Page(Object):
     owner: Ref[Object]
     number: int
-    items: list[int] = []  # noqa: RUF012
+    items: list[int] = []
 
 
 @plugin.kind("ballast", index=["lot"])

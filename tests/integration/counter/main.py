@@ -56,7 +56,7 @@ def enter(ctx: Context, me: Counter, room: str) -> None:
 class Table(RoomObject):
     cards: list[int] = shared([])
     seats: list[int] = shared([])
-    seat_of: dict[str, int] = {}  # noqa: RUF012
+    seat_of: dict[str, int] = {}
 
     def on_join(self, ctx: Context, member: Member, seat: int) -> None:
         self.seats.append(seat)

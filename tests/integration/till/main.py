@@ -19,7 +19,7 @@ class Book(Object):
     """All payments, in the partition of another object."""
 
     coins: int = 0
-    pages: list[str] = []  # noqa: RUF012
+    pages: list[str] = []
 
 
 def signed(request: HttpRequest) -> dict[str, Any]:

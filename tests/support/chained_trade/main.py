@@ -1,7 +1,5 @@
 """The exchanges of `plugins/world` as chains of `ctx.call` and `then`, as games for 0.4.0 have them."""
 
-# ruff: noqa: RUF012
-
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
 from connserver.plugin import Room
 

@@ -39,7 +39,7 @@ class LoginGrant(NamedTuple):
 
     roles: frozenset[str] = frozenset()
     until: float = inf
-    claims: Message = {}  # noqa: RUF012  # never changed
+    claims: Message = {}  # never changed
 
 
 class LoginMustWait(Exception):

@@ -221,8 +221,8 @@ def test_a_closed_pipe_on_windows_is_not_blamed_on_the_files():
 
 @pytest.mark.posix("servers run Linux")
 class TestGameDirectory:
-    OLD = {"cluster.toml": "1", "web/same": "=", "web/a": "a file", "web/b/c": "in a directory"}  # noqa: RUF012
-    NEW = {"cluster.toml": "2", "web/same": "=", "web/a/c": "in a directory", "web/b": "a file"}  # noqa: RUF012
+    OLD = {"cluster.toml": "1", "web/same": "=", "web/a": "a file", "web/b/c": "in a directory"}
+    NEW = {"cluster.toml": "2", "web/same": "=", "web/a/c": "in a directory", "web/b": "a file"}
 
     @pytest.fixture(autouse=True)
     def home(self, tmp_path, monkeypatch):

@@ -54,9 +54,8 @@ def test_a_template_passes_mypy_and_ruff(tmp_path: Path, pytestconfig: pytest.Co
     game, root = tmp_path / "game", pytestconfig.rootpath
     scaffold(Game(name="game", gateway_port=9000), game, template)
     run_tool("mypy", "--strict", game, cwd=root)
-    # RUF012 forbids mutable defaults, of which each object gets its own copy here.
     imports = "lint.isort.known-first-party = ['connserver', 'plugin']"
-    run_tool("ruff", "check", "--ignore", "RUF012", "--config", imports, game, cwd=root)
+    run_tool("ruff", "check", "--config", imports, game, cwd=root)
     run_tool("ruff", "format", "--diff", game, cwd=root)
 
 

@@ -16,7 +16,7 @@ def board_game(keep: Any, has_seasons: bool) -> Plugin:
 
     @plugin.kind("player")
     class Player(Object):
-        prizes: list[int] = []  # noqa: RUF012
+        prizes: list[int] = []
 
     @plugin.internal
     def win(ctx: Context, me: Player, place: int, score: int) -> None:

@@ -19,10 +19,10 @@ def _plugin() -> Plugin:
 
     @plugin.kind("player")
     class Player(Object):
-        prizes: list[int] = []  # noqa: RUF012
+        prizes: list[int] = []
         matches: int = 0
         gifts: int = 0
-        streaks: list[int] = []  # noqa: RUF012
+        streaks: list[int] = []
 
     @plugin.internal
     def win(ctx: Context, me: Player, place: int, score: int) -> None:

@@ -25,7 +25,7 @@ def game(**options: Any) -> Plugin:
     @plugin.kind("player")
     class Player(Object):
         gold: int = 0
-        seen: list[str] = []  # noqa: RUF012
+        seen: list[str] = []
 
     @plugin.internal
     def win(ctx: Context, me: Player, place: int, score: int) -> None:

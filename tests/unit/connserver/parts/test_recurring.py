@@ -23,7 +23,7 @@ def game(when: str, reward: str = "00:00") -> Plugin:
 
     @plugin.kind("bell")
     class Bell(Object):
-        rung: list[str] = []  # noqa: RUF012
+        rung: list[str] = []
 
     @plugin.internal(create=True)
     def ring(ctx: Context, me: Bell) -> None:

@@ -37,7 +37,7 @@ def game(errors: list[Exception] | None = None, **options: Any) -> Plugin:
 
     @plugin.kind("player", user=True)
     class Player(Object):
-        places: list[int] = []  # noqa: RUF012
+        places: list[int] = []
 
     @plugin.internal
     def win(ctx: Context, me: Player, place: int, score: int) -> None:

@@ -83,7 +83,7 @@ class Dog(Tame, Wolf): ...
 
 
 class Loot(CheckedEntity):
-    goods: dict[str, int] = {}  # noqa: RUF012
+    goods: dict[str, int] = {}
     gold: int = nearby(0)
     label: str
     speed = 1.0

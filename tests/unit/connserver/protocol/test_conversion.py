@@ -21,7 +21,7 @@ class Point(TypedDict):
 
 class Flag(TypedDict):
     x: float
-    tags: list[str] = []  # type: ignore[misc]  # noqa: RUF012
+    tags: list[str] = []  # type: ignore[misc]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ acts: list[Any] = []
 
 @plugin.kind("player")
 class Player(Object):
-    bag: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
 
 
 @plugin.kind("zone")

@@ -21,7 +21,7 @@ plugin = Plugin("game", "1")
 
 @plugin.kind("player")
 class Player(Object):
-    rung: list[str] = []  # noqa: RUF012  # copied for each object
+    rung: list[str] = []  # copied for each object
 
 
 @plugin.method("game.set")

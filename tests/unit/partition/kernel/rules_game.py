@@ -92,8 +92,8 @@ def probe_until_committed(ctx: Context, handler: str, me: Any) -> None:
 
 @plugin.kind("ledger")
 class Ledger(Object):
-    values: list[int] = []  # noqa: RUF012
-    answers: list[str] = []  # noqa: RUF012
+    values: list[int] = []
+    answers: list[str] = []
 
 
 @plugin.state("live")

@@ -126,7 +126,7 @@ def test_a_name_in_unrelated_classes_and_a_class_that_is_not_finished_are_refuse
 class Creature(Object):
     """No kind itself."""
 
-    bag: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
 
 
 class Player(Creature): ...
@@ -136,7 +136,7 @@ class Wolf(Creature): ...
 
 
 class Werewolf(Wolf):
-    bag: list[str] = ["cloak"]  # noqa: RUF012
+    bag: list[str] = ["cloak"]
 
 
 def test_kinds_of_objects_inherit_and_callbacks_can_name_the_common_class() -> None:

@@ -24,7 +24,7 @@ plugin = Plugin("stage", version="1")
 @plugin.kind("player")
 class Player(Object):
     text: str = ""
-    bag: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
 
 
 @plugin.method("stage.write")

@@ -27,7 +27,7 @@ plugin = Plugin("stage", version="1")
 @plugin.kind("player")
 class Player(Object):
     gold: int = 0
-    bag: list[str] = []  # noqa: RUF012
+    bag: list[str] = []
 
 
 @plugin.method("stage.gold")

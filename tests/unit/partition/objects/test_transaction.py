@@ -23,8 +23,8 @@ acts: dict[str, Any] = {}
 class Player(Object):
     gold: int = 0
     nick: str | None = None
-    bag: list[str] = []  # noqa: RUF012
-    deep: dict[str, list[int]] = {}  # noqa: RUF012
+    bag: list[str] = []
+    deep: dict[str, list[int]] = {}
     anything: object = None
     friend: Ref[Object] | None = None
     x: float = transient(0.0)
@@ -37,7 +37,7 @@ class Thing(Object):
     npc: bool = False
     owner: Ref[Object] | None = None
     code: int | None = None
-    tags: list[str] = []  # noqa: RUF012
+    tags: list[str] = []
 
 
 @plugin.method("stage.do")
@@ -51,7 +51,7 @@ newer = Plugin("stage", version="2")
 @newer.kind("player", schema=2)
 class Player2(Object):
     gold: int = 0
-    purse: list[int] = []  # noqa: RUF012
+    purse: list[int] = []
 
 
 @newer.migrate(Player2, to=2)

@@ -10,8 +10,8 @@ CORNERS = [(20.0, 20.0), (490.0, 20.0), (20.0, 490.0), (490.0, 490.0)]
 
 @plugin.kind("player")
 class Player(Object):
-    notes: list[str] = []  # noqa: RUF012
-    times: list[float] = []  # noqa: RUF012
+    notes: list[str] = []
+    times: list[float] = []
 
 
 @plugin.internal

@@ -24,7 +24,7 @@ class Quarry:
         @land.entity("rock")
         class Rock(Entity):
             weight: int = 1
-            veins: dict[str, list[int]] = {"gold": []}  # noqa: RUF012
+            veins: dict[str, list[int]] = {"gold": []}
 
             def keep(self, ctx: Context) -> None:
                 kept.append(self)

@@ -17,7 +17,7 @@ kept: list[Any] = []
 @plugin.kind("player")
 class Player(Object):
     score: int = 0
-    fired: list[float] = []  # noqa: RUF012
+    fired: list[float] = []
     near: int = transient(0)
 
 

@@ -32,7 +32,7 @@ def game() -> Plugin:
     @plugin.kind("player")
     class Player(Object):
         gold: int = shared(10)
-        items: list[str] = ["stick"]  # noqa: RUF012
+        items: list[str] = ["stick"]
         pins: dict[str, int] = sensitive({})
         mood: str = transient("calm")
 

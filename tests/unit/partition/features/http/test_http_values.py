@@ -19,7 +19,7 @@ def echo() -> Plugin:
 
     @plugin.kind("wall")
     class Wall(Object):
-        last: dict[str, Any] = {}  # noqa: RUF012
+        last: dict[str, Any] = {}
 
     @plugin.http("POST", "/echo", on="near", create=True)
     def answer(ctx: Context, me: Wall, request: HttpRequest) -> Any:

@@ -47,11 +47,11 @@ class Shop:
 
         @plugin.kind("player", user=True)
         class Player(Object):
-            orders: list[str] = []  # noqa: RUF012
+            orders: list[str] = []
 
         @plugin.kind("till")
         class Till(Object):
-            orders: list[str] = []  # noqa: RUF012
+            orders: list[str] = []
 
         def signed(request: HttpRequest) -> dict[str, Any]:
             request.verify_hmac(secret("PAY"), "X-Signature")

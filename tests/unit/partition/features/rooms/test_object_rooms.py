@@ -645,7 +645,7 @@ def test_a_search_continues_if_a_room_refuses_one_player() -> None:
 
     @plugin.room("team", members=(1, 4))
     class Team(RoomObject):
-        banned: list[str] = []  # noqa: RUF012
+        banned: list[str] = []
 
         def on_join(self, ctx: Context, member: Member) -> None:
             if member.name in self.banned or member.name == "eve":

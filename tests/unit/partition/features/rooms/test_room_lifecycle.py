@@ -26,7 +26,7 @@ def game() -> Plugin:
 
     @plugin.kind("player")
     class Player(Object):
-        won: list[str] = []  # noqa: RUF012
+        won: list[str] = []
 
     @plugin.internal
     def reward(ctx: Context, me: Player, match: str) -> int:

@@ -15,7 +15,7 @@ plugin = Plugin("game", "1.0")
 @plugin.kind("player")
 class Player(Object):
     gold: int = 0
-    told: list[int] = []  # noqa: RUF012  # copied for each object
+    told: list[int] = []  # copied for each object
 
 
 @plugin.method("game.gift")

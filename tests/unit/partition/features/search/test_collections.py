@@ -35,10 +35,10 @@ def game(search=SEARCH, tags_type=set[str]):
         tags: tags_type
         title: str = ""
         level: int = 0
-        ranks: dict[int, str] = {}  # noqa: RUF012
+        ranks: dict[int, str] = {}
         wins: list[int] | None = None
         modes: frozenset[Mode] = frozenset({Mode.DUEL})
-        members: set[Ref[Object]] = set()  # noqa: RUF012
+        members: set[Ref[Object]] = set()
 
         def label(self, ctx):
             return self.ref

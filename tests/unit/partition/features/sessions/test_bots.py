@@ -19,7 +19,7 @@ class Cage(Object):
 
 @plugin.kind("keeper")
 class Keeper(Object):
-    heard: list[str] = []  # noqa: RUF012
+    heard: list[str] = []
 
 
 @plugin.method("zoo.open")

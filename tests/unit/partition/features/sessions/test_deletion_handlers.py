@@ -29,7 +29,7 @@ def game(*, broken: str = "", schema: int = 1) -> Plugin:
     class Player(Object):
         gold: int = 0
         address: str = ""
-        cards: dict[int, Card] = {}  # noqa: RUF012
+        cards: dict[int, Card] = {}
 
     if schema == 2:
         plugin.migrate(Player, to=2, converted={"gold": (lambda gold: gold * 10, lambda gold: gold // 10)})

@@ -30,7 +30,7 @@ def game(failures: list[str] | None = None) -> Plugin:
 
     @plugin.kind("guild")
     class Guild(Object):
-        notes: dict[str, str] = {}  # noqa: RUF012
+        notes: dict[str, str] = {}
         cleanups: int = 0
 
     @plugin.internal(create=True)

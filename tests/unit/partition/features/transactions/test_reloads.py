@@ -71,7 +71,7 @@ def game(*, schema=1, stored_hp=False, stored_gold=True, item_type=object, has_w
         class Hero(Avatar):
             gold: int = nearby(10)
             hp: int = nearby(9, fast=not stored_hp)
-            bag: dict[str, int] = {}  # noqa: RUF012
+            bag: dict[str, int] = {}
 
         if schema == 2:
             plugin.migrate("hero", to=2)(to_cents)

@@ -26,7 +26,7 @@ def game_of(make, *, blocks=False, **options):
 
     @game.world.entity("bush", respawn_s=3, blocks=blocks)
     class Bush(Entity):
-        berries: list[int] = []  # noqa: RUF012
+        berries: list[int] = []
 
         def pick(self, ctx: Context) -> None:
             self.berries.clear()

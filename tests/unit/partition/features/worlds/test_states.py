@@ -26,7 +26,7 @@ def siege(schema=1, start_failures=()):
     class Sky(WorldState):
         night: bool = shared(False)
         lives: int = shared(0)
-        plan: list[str] = []  # noqa: RUF012
+        plan: list[str] = []
 
         def on_start(self, ctx: Context) -> None:
             assert not start_failures

@@ -23,7 +23,7 @@ def game(text, editable, blocks=True, map_name="main"):
             Yard.latest.result = Yard.latest.script(self)
 
     class Walker(Scripted):
-        arrivals: list[list[float]] = []  # noqa: RUF012
+        arrivals: list[list[float]] = []
 
         def on_arrive(self, ctx: Context) -> None:
             self.arrivals.append([*self.position])

@@ -29,7 +29,7 @@ plugin = Plugin("stage", version="1.2")
 @plugin.kind("player")
 class Player(Object):
     gold: int = 0
-    seen: list[str] = []  # noqa: RUF012
+    seen: list[str] = []
 
 
 @plugin.kind("thing", index=["npc"])

@@ -21,7 +21,7 @@ BUGS = set()
 
 @plugin.kind("player", user=True)
 class Player(Object):
-    log: list[int] = []  # noqa: RUF012
+    log: list[int] = []
 
 
 @plugin.internal

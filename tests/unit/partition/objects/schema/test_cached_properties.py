@@ -13,7 +13,7 @@ def game(built):
 
     @plugin.kind("player")
     class Player(Object):
-        moves: list[int] = []  # noqa: RUF012
+        moves: list[int] = []
 
         @cached_property
         def board(self):

@@ -40,13 +40,13 @@ def game(item: Any = Item, change: Change = lambda me, chest: None, **fields: An
     plugin = Plugin("p", version="1")
 
     class Player(Object):
-        bag: list[item] = []  # noqa: RUF012
-        worn: dict[str, item] = {}  # noqa: RUF012
+        bag: list[item] = []
+        worn: dict[str, item] = {}
         hand: item | None = None
         touched: int = 0
 
     class Chest(Object):
-        items: list[item] = []  # noqa: RUF012
+        items: list[item] = []
 
     for name, default in fields.items():
         setattr(Player, name, default)

@@ -44,9 +44,9 @@ class Unit(TypedDict):
 @plugin.kind("player")
 class Player(Object):
     gold: int = 0
-    units: dict[str, Unit] = {}  # noqa: RUF012
-    queue: list[Unit] = []  # noqa: RUF012
-    files: dict[str, bytes] = {}  # noqa: RUF012
+    units: dict[str, Unit] = {}
+    queue: list[Unit] = []
+    files: dict[str, bytes] = {}
     pawns: dict[str, Unit] = transient({})
     trail: list[Unit] = transient([])
     heat: float = transient(0.0)

@@ -50,11 +50,11 @@ class Unit(TypedDict):
 class Player(Object):
     numbers: list[int] = shared([])
     board: list[dict[str, int]] = shared([])
-    units: list[Unit] = []  # noqa: RUF012
+    units: list[Unit] = []
     places: dict[str, list[int]] = shared({})
     people: dict[str, Unit] = shared({})
     points: dict[str, int] = shared({})
-    anything: list[Any] = []  # noqa: RUF012
+    anything: list[Any] = []
     free: Any = None
     pawns: dict[str, Unit] = transient({})
     scores: dict[str, int] = transient({})
