@@ -104,9 +104,10 @@ class Plugin:
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
-        self.new_features: list[str] = []  # what its parts do that release 0.4.0 cannot
-        self.newest_features: list[str] = []  # what they do that 0.5.0 cannot
-        self.level_10_features: list[str] = []  # what they do that 0.7.0 cannot
+        self.level_10_features: list[str] = []  # what its parts do that release 0.7.0 cannot
+        # Nothing reads these two, but parts that games have copied from earlier releases append to them.
+        self.new_features: list[str] = []
+        self.newest_features: list[str] = []
         self.folder = ""  # set by the loader
         self.package: PluginPackage | None = None  # set by the loader
         self.source = caller()

@@ -135,8 +135,6 @@ class World(Generic[S]):
         )
         _check_options(self._declared)
         self._kept_s = kept_s
-        if self._declared.maps_with_floors:
-            plugin.newest_features.append(f"world {name} has a map with floors")
         if state is not None:
             _state_ref(plugin, self._declared)
         if self._declared.editable:
@@ -203,7 +201,6 @@ class World(Generic[S]):
             source.refuse(f"entity {name}: {option} the map; write World(…, editable=True)")
         if size is not None:
             size = _checked_size(source, name, size, self._declared.sight)
-            self._plugin.newest_features.append(f"entity {name} has a `size`")
         declared = EntityDeclaration(
             world=self._declared,
             name=name,
@@ -275,7 +272,6 @@ class World(Generic[S]):
             if visible := [field for field, value in vars(cls).items() if isinstance(value, Visible)]:
                 source.refuse(f"instance {name}: it is no entity, so declare {visible[0]} with `shared`")
             cls.DECLARATION = declared
-            self._plugin.newest_features.append(f"the instances of the map {map} have a state")
             return self._plugin.kind(name, schema=schema, undo=undo, fixed={"instance of": declared})(cls)
 
         return declare
@@ -396,8 +392,6 @@ class World(Generic[S]):
         is_handler = callable(cls.on_arrive) and declaration_of(cls, "on_arrive") is None
         cls._has_on_arrive = is_handler and cls.on_arrive is not Entity.on_arrive
         cls._takes_purpose = cls._has_on_arrive and "purpose" in parameters_of(cls.on_arrive)
-        if cls._takes_purpose:
-            self._plugin.newest_features.append(f"{declared.name}.on_arrive has the parameter `purpose`")
         cls._cs_has_floors = bool(self._declared.maps_with_floors)
         cls._has_intent = cls._has_on_arrive or self._declared.editable
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}

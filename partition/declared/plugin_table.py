@@ -235,10 +235,6 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     admissions: list[Method] = field(default_factory=list)
     https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
     providers: list[Provider] = field(default_factory=list)
-    new_features: dict[str, str] = field(default_factory=dict)
-    """By plugin, something that its parts do and release 0.4.0 cannot."""
-    newest_features: dict[str, str] = field(default_factory=dict)
-    """By plugin, something that its parts do and release 0.5.0 cannot."""
     level_10_features: dict[str, str] = field(default_factory=dict)
     """By plugin, something that its parts do and release 0.7.0 cannot."""
     warnings: list[str] = field(default_factory=list)
@@ -250,9 +246,7 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     retentions: list[Retention] = field(default_factory=list)
     """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
-    """The plugins that declare a rename, which the previous release cannot load."""
-    with_object_methods: dict[str, str] = field(default_factory=dict)
-    """By plugin, a `@method` outside rooms and avatars, which release 0.6.0 ignores or refuses."""
+    """The plugins that declare a rename."""
     former_forms: dict[str, FormerForms] = field(default_factory=dict)
     """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))

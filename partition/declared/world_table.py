@@ -160,21 +160,15 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
         return {each.name for each in parameters if each.annotation == Heading} >= {"dx", "dy"}
 
     @property
-    def new_features(self) -> list[str]:
-        """What it uses that release 0.4.0 lacks."""
+    def client_features(self) -> list[str]:
+        """What it uses that the client libraries of release 0.4.0 would not show correctly."""
         features = {
             "editable or generated maps": self.declared.editable,
             "projectiles": any(kind.flight for kind in self.kinds),
             "3D maps": any(tiles.contents.scene for tiles in self.declared.maps.values()),
             "world-wide state": self.state is not None,
-            "on_arrive": any("arrival" in kind.hooks for kind in self.kinds),
         }
         return [name for name, is_used in features.items() if is_used]
-
-    @property
-    def client_features(self) -> list[str]:
-        """The `new_features` that the client libraries of that release would not show correctly."""
-        return [name for name in self.new_features if name != "on_arrive"]
 
     def unsupported_features(self, chunks: bool | None, floors: bool) -> list[str]:
         """Return what a client would not show correctly, given these arguments of its join."""

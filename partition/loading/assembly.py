@@ -113,10 +113,6 @@ def _build(
         table.providers += plugin.providers
         plugin.renamed_kinds.check([kind.name for kind in plugin.kinds])
         table.retentions += plugin.retentions
-        if plugin.new_features:
-            table.new_features[plugin.name] = plugin.new_features[0]
-        if plugin.newest_features:
-            table.newest_features[plugin.name] = plugin.newest_features[0]
         if plugin.level_10_features:
             table.level_10_features[plugin.name] = plugin.level_10_features[0]
         table.conversions[plugin.name] = Conversions(is_legacy=plugin.name in legacy)

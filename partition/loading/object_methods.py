@@ -110,7 +110,6 @@ class _ObjectMethod:
             table.methods[declared.name] = public  # as with an avatar, `self` is the caller
         else:
             self._add_forwarders(public, self._callee())
-        table.with_object_methods[public.plugin] = declared.name
 
     def _callee(self) -> Method:
         """Return the internal method. The forwarder has checked who may call it."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import importlib
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -21,7 +21,6 @@ from connserver import system
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import DeliversAgain, PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S, PLUGIN_TEST_S
-from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.registry import Plugin
 from connserver.plugin.source_lines import plugin_warnings
 from connserver.protocol.records import pack_record
@@ -30,7 +29,6 @@ from partition.declared.plugin_table import PluginTable
 from partition.features.sessions.deletion_handlers import reads_last_fields
 from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin, packages_of
-from partition.objects.schema.shared_fields import has_datetimes
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.kept_speeds import speed_warnings
 from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
@@ -231,66 +229,29 @@ def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
 
 def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:
     """See `Loaded.features`."""
-    handlers, kinds = (*table.declared_internals, *table.client_methods()), table.kinds.by_name.values()
-    by_level = {
-        FeatureLevel.CLUSTER_TIME: table.new_features
-        | {each.plugin: f"{each.name} borrows objects" for each in handlers if each.signature.borrows}
-        | {
-            world.avatar.kind.plugin: f"world {world.name} uses {world.new_features[0]}"
-            for world in table.worlds.values()
-            if world.new_features
-        },
-        FeatureLevel.RETRIES: {
-            each.plugin: f"{each.name} runs in a process"
-            for each in table.backgrounds.values()
-            if each.process_timeout_s
-        }
-        | table.newest_features
-        | {name: f"plugin {name} renames a kind, a method, a map or tiles" for name in table.with_renames},
-        FeatureLevel.UPDATES: {
-            name: f"plugin {name} migrates a type or arguments" for name in table.former_forms
-        }
-        | {kind.plugin: f"the kind {kind.name} can be searched" for kind in kinds if kind.search}
-        | {name: f"{method} is a method of a kind" for name, method in table.with_object_methods.items()}
-        | {state.kind.plugin: f"kind {state.name} is game-wide state" for state in table.states.values()}
-        | {gate.plugin: f"{gate.name} is a gate" for gate in table.gates}
-        | {
-            each.plugin: f"{each.name} takes the deleted user object"
-            for each in filter(reads_last_fields, table.deletions)
-        }
-        | {
-            kind.plugin: f"the deadline {name} of the room {kind.name} is a datetime"
-            for kind in kinds
-            for name in kind.deadlines
-            if has_datetimes(kind.fields[name].declared)
-        }
-        | {
-            kind.plugin: f"a migration of the kind {kind.name} has `converted`"
-            for kind in kinds
-            if any(isinstance(step, DeclaredMigration) and step.converts for step in kind.up.values())
-        },
-        FeatureLevel.RESTORES: {
-            name: f"plugin {name} declares an edition" for name, rules in table.rules.items() if rules
-        }
-        | table.level_10_features
-        | {
-            kind.plugin: f"kind {kind.name} can be searched by a collection or by words"
-            for kind in filter(searches_collections, kinds)
-        }
-        | {
-            each.plugin: f"the @method {each.name} has `gated` or `payment`"
-            for each in handlers
-            if each.unbound and not each.is_gated
-        }
-        | {hook.plugin: f"kind {name} can be watched" for name, hook in table.watch_hooks.items()}
-        | {
-            gate.plugin: f"the gate {gate.name} takes `room`"
-            for gate in table.gates
-            if gate.signature.takes("room")
-        }
-        | {kind.plugin: f"kind {kind.name} has reuse_names=False" for kind in kinds if not kind.reuse_names},
-    }
-    return {name: (int(level), text) for level, texts in by_level.items() for name, text in texts.items()}
+    return {plugin: (int(FeatureLevel.RESTORES), text) for plugin, text in _level_10_features(table)}
+
+
+def _level_10_features(table: PluginTable) -> Iterator[tuple[str, str]]:
+    """Yield a plugin's name and a description for each declaration that release 0.7.0 cannot run."""
+    for plugin, rules in table.rules.items():
+        if rules:
+            yield plugin, f"plugin {plugin} declares an edition"
+    yield from table.level_10_features.items()
+    for kind in table.kinds.by_name.values():
+        if searches_collections(kind):
+            yield kind.plugin, f"kind {kind.name} can be searched by a collection or by words"
+    for method in (*table.declared_internals, *table.client_methods()):
+        if method.unbound and not method.is_gated:
+            yield method.plugin, f"the @method {method.name} has `gated` or `payment`"
+    for name, hook in table.watch_hooks.items():
+        yield hook.plugin, f"kind {name} can be watched"
+    for gate in table.gates:
+        if gate.signature.takes("room"):
+            yield gate.plugin, f"the gate {gate.name} takes `room`"
+    for kind in table.kinds.by_name.values():
+        if not kind.reuse_names:
+            yield kind.plugin, f"kind {kind.name} has reuse_names=False"
 
 
 def main() -> None:

@@ -24,7 +24,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginChanged,
     PluginRow,
 )
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.config.plugin_manifest import check_needs
@@ -316,9 +316,6 @@ class VersionManager:
         plan = replace(plan, old=old)
         can_revert = change.action == "reload"
         while True:
-            if level() < FeatureLevel.UPDATES:  # release 0.6.0 takes migrations only from `newer`
-                plugins = tuple(replace(each, lenders=()) for each in plan.plugin_set.plugins)
-                plan = replace(plan, plugin_set=replace(plan.plugin_set, plugins=plugins))
             with self._lock:
                 copies = self._loader.staged(plan.plugin_set, plan.code)
                 request = self._load_request(plan, copies, group.stored, spare)

@@ -103,7 +103,6 @@ class Contacts(Part):
         self._limits = limits
         self._mailer = mailer
         self._texts = {language.lower(): text for language, text in texts.items()}
-        plugin.new_features.append(f"{name} sends e-mail")
         plugin.providers.append(mailer)
         super().__init__(plugin, name)
 

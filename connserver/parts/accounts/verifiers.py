@@ -32,7 +32,6 @@ class Verifier(Part):
             )
         self._provider = provider
         plugin.providers.append(provider)
-        plugin.new_features.append(f"{name} signs in with {provider.name}")
         super().__init__(plugin, f"{name}.{provider.name}")
 
     @part.background("identify", queue=lambda self: self.name, threads=THREADS)

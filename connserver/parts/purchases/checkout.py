@@ -26,7 +26,6 @@ class Checkout(part.Part):
     """The methods `catalog` and `redeem`, and the hooks on players."""
 
     def __init__(self, plugin: Plugin, name: str, catalog: Catalog, handlers: Handlers) -> None:
-        plugin.new_features.append(f"{name} sells in stores")
         self._catalog = catalog
         self.fulfillment = Fulfillment(plugin, name, catalog, handlers)
         self._throttles, self._refusals = Throttles(plugin, name), Refusals(plugin, name)

@@ -118,12 +118,6 @@ class Purchases(part.Part):
             self._checkout = Checkout(plugin, name, shop, Handlers(deliver, on_refund, on_unlock))
             if isinstance(accounts := getattr(buyer, "__self__", None), Accounts):
                 accounts._records.unlink_listeners.append(self._checkout.recovery.on_unlink)
-            if (
-                on_unlock
-                or not (restore_unlocks and reconcile)
-                or any(each.sandbox_access for each in stores)
-            ):
-                plugin.newest_features.append(f"{name} has options for unlocks, reconciliation or sandboxes")
         elif verify is None or any((stores, catalog, on_refund, on_unlock, buyer, tester_role, not_before)):
             raise ValueError(f"purchases {name}: pass `catalog`, `stores` and `on_refund`, or only `verify`")
         plugin.user_callbacks += [callback for callback in (deliver, on_refund, on_unlock, buyer) if callback]

@@ -164,13 +164,10 @@ class Ranked(Part):
         self._offers = Rematches(plugin, name, rematch_rules)
         self._rules = MatchRules(teams, away_s, RatingModel(), self._begin, self._settle, self._offers.open)
         restart_lost_timers(plugin, name, self._queues.Queue, self._restart_probes)
-        plugin.new_features.append(f"{name} has ranked matches")
         if blocks is not None:
             blocks._listeners.append(self._note_block_change)
-            plugin.newest_features.append(f"{name} respects blocks")
         if rematches:
             self._declare_rematch()
-            plugin.newest_features.append(f"{name} has rematches")
         if match_by is not None:
             plugin.user_callbacks.append(match_by)
             plugin.level_10_features.append(f"{name} has `match_by`")

@@ -49,11 +49,6 @@ def _check_deadline(shared: Shared, type_: Type) -> None:
         raise TypeError("`deadline` needs a float or a datetime, or a map or list of them")
 
 
-def has_datetimes(deadline: Type) -> bool:
-    """Whether a field with `deadline=True` can hold datetimes."""
-    return any(map(_is_datetime, _item_options(deadline)))
-
-
 def _is_datetime(type_: Type) -> bool:
     return isinstance(type_, Primitive) and type_.cls is datetime
 

@@ -83,8 +83,5 @@ def test_a_plugin_cannot_move_during_a_stop(rehearse, loads):
 
 
 def test_a_new_feature_is_noticed(rehearse):
-    source = PET.replace("'pet'", "'pet', schema=2").replace("int = 0", "str = ''")
-    assert (
-        rehearse(source + "plugin.migrate(Pet, to=2, converted={'gold': str})\n").level
-        == FeatureLevel.UPDATES
-    )
+    source = PET + "@plugin.kind('clan', reuse_names=False)\nclass Clan(Object): ...\n"
+    assert rehearse(source).level == FeatureLevel.RESTORES

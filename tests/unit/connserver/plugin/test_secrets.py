@@ -15,7 +15,6 @@ from connserver.admin.plugins import plugin_secrets
 from connserver.cli import keygen
 from connserver.cli.plugin_secrets import set_command
 from connserver.cluster.admin_api.plugins import SetSecret
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import load_cluster
 from connserver.errors import ClusterError, Retryable
 from connserver.plugin.secret_cipher import decrypt, encrypt
@@ -217,14 +216,11 @@ def test_an_interrupted_change_is_reported() -> None:
         assert "has not reached all partition groups" in operator.problems()[name]
 
 
-def test_nothing_is_stored_that_the_previous_release_or_this_worker_cannot_read() -> None:
+def test_nothing_is_stored_that_this_worker_cannot_read() -> None:
     operator = Operator()
     arguments = {"name": "A", "ciphertext": b"value", "updated": 1.0}
     with pytest.raises(ValueError, match="the worker cannot decrypt"):
         operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
-    operator.cluster.set_level(FeatureLevel.SPLIT)
-    with pytest.raises(ValueError, match="upgrade --finish"):
-        operator.set(**arguments)
     assert operator.problems() == {}
 
 

@@ -7,13 +7,11 @@ import pytest
 from click.testing import CliRunner
 
 from connserver.cli.game_data import objects
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.game_types.description import _Reader
 from connserver.errors import NotFound, PluginLoadError
 from connserver.protocol.ids import format_oid, named_id
 from connserver.testing import TestWorld
 from partition.loading.assembly import assemble
-from partition.versions.dry_load import needed_features
 from tests.support.clans import SOURCE, clans
 from tests.support.docs import python_blocks
 from tests.support.operator import operator
@@ -304,10 +302,6 @@ def test_generated_types_have_the_target_and_no_caller():
     assert described["clan.mine"] == described["player.purse"] == []
     assert methods["clan.donate"].result.members[0].type.name == "integer"
     assert {"realm.open", "realm.knock"} <= {each.name for each in game.worlds[0].methods} - methods.keys()
-
-
-def test_object_methods_need_a_finished_upgrade():
-    assert needed_features(assemble([clans()]))["game"][0] == FeatureLevel.UPDATES
 
 
 @pytest.mark.filterwarnings("ignore:.*nothing calls")

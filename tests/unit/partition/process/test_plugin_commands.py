@@ -255,34 +255,6 @@ def test_an_index_that_exceeds_the_memory_limit_is_refused(
 
 
 @pytest.mark.slow
-def test_borrowing_handlers_need_a_finished_upgrade_but_helpers_do_not(tmp_path: Path) -> None:
-    primary = Primary(tmp_path)
-    primary.group.set_level(FeatureLevel.INPUTS)
-    helper = "        def show(self, ctx: Context, trophy: Trophy) -> None: ...\n"
-    assert primary.reload(FIRST_VERSION + helper).error == ""
-    for decorator in ("internal", "method('hockey.lift')"):
-        code = f"{FIRST_VERSION}    @plugin.{decorator}\n"
-        code += "    def lift(ctx: Context, me: Object, cup: Trophy): ...\n"
-        error = primary.reload(code).error
-        assert "hockey.lift borrows" in error and "upgrade --finish" in error
-    primary.group.set_level(FeatureLevel.CLUSTER_TIME)
-    assert primary.reload(code).error == ""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("option", ["rematches=1", "blocks=Blocks(plugin, 'blocks')"])
-def test_new_options_of_parts_need_a_finished_upgrade(tmp_path: Path, option: str) -> None:
-    primary = Primary(tmp_path)
-    code = f"{FIRST_VERSION}    from connserver.parts import Blocks, Ranked\n"
-    code += f"    Ranked(plugin, 'league', {option})\n"
-    primary.group.set_level(FeatureLevel.CLUSTER_TIME)
-    assert "upgrade --finish" in primary.reload(code).error
-    assert primary.reload(code.replace(option, "")).error == ""
-    primary.group.set_level(FeatureLevel.RETRIES)
-    assert primary.reload(code).error == ""
-
-
-@pytest.mark.slow
 def test_jobs_in_processes_need_a_finished_upgrade(tmp_path: Path) -> None:
     primary = Primary(tmp_path)
     code = f"{FIRST_VERSION}    @plugin.background(process=True)\n    def think(): ...\n"

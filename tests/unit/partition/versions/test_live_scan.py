@@ -19,7 +19,6 @@ from partition.process import polled_command
 from partition.process.plugin_commands import PluginCommands
 from partition.versions.version_manager import new_version_manager
 from tests.support.plugin_folders import plugin_folder
-from tests.support.states import SHOP
 
 pytestmark = pytest.mark.slow
 
@@ -150,18 +149,18 @@ def test_going_back_reverses_a_migration(worker, back):
     assert worker.world.fields(worker.ann)["ore"] == "gold"
 
 
-def test_type_migrations_wait_for_the_end_of_an_upgrade(worker):
-    worker.world._cluster.set_level(FeatureLevel.RETRIES)
-    assert "upgrade --finish" in worker.ask(CHECK, RENAMED).error
+def test_a_new_option_waits_for_the_end_of_an_upgrade(worker):
+    code = GAME + "@plugin.kind('clan', reuse_names=False)\nclass Clan(Object): ...\n"
+    worker.world._cluster.set_level(FeatureLevel.UPDATES)
+    assert "upgrade --finish" in worker.ask(CHECK, code).error
+    assert not worker.ask(CHECK, RENAMED).error
+    worker.world._cluster.set_level(FeatureLevel.RESTORES)
+    assert not worker.ask(CHECK, code).error
 
 
-@pytest.mark.parametrize(
-    ("level", "code"), [(FeatureLevel.RETRIES, "retryable"), (FeatureLevel.UPDATES, "still_checking")]
-)
-def test_progress_has_its_own_code_once_the_upgrade_is_finished(worker, monkeypatch, level, code):
+def test_progress_has_its_own_code(worker, monkeypatch):
     monkeypatch.setattr(polled_command, "REPORT_INTERVAL_S", 0)
-    worker.group.set_level(level)
-    assert worker.ask_once(CHECK, NARROWED).code == code
+    assert worker.ask_once(CHECK, NARROWED).code == "still_checking"
     worker.ask(CHECK, NARROWED)
 
 
@@ -188,8 +187,3 @@ def test_a_later_rollback_keeps_the_migrations_of_an_earlier_one(worker):
     assert worker.world.fields(worker.ann)["ore"] == "gold"
     worker.ask(SWITCH, RENAMED + "# a fix")
     assert len(worker.versions.current.plugin_set.digests) == 2
-
-
-def test_game_states_wait_for_the_end_of_an_upgrade(worker):
-    worker.world._cluster.set_level(FeatureLevel.RETRIES)
-    assert "upgrade --finish" in worker.ask(CHECK, GAME + SHOP).error

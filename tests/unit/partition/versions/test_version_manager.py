@@ -556,13 +556,6 @@ def test_timers_whose_arguments_no_longer_fit_are_counted(
     assert sum(impact["count"] for impact in impacts) == rejected
 
 
-def test_renames_wait_for_the_end_of_an_upgrade(world: World, tmp_path: Path) -> None:
-    folder = plugin_folder(tmp_path / "pets", "pets", pets(1) + "\nplugin.migrate(kinds={'dog': 'pet'})")
-    change = parse_change({"action": "reload", "name": "pets", "code": pack(folder).data})
-    with pytest.raises(PluginLoadError, match=r"renames .* upgrade --finish"):
-        plan_of(world.manager, change, world.store, level=lambda: 7)
-
-
 def test_a_change_checked_against_an_older_revision_is_refused(world: World, tmp_path: Path) -> None:
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
     assert "were changed by another command" in world.refused("reload", "pets", newer, revision=0)

@@ -385,7 +385,7 @@ def test_dev_prints_the_mail(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_only_a_mailer_needs_the_extra() -> None:
     with patch.dict(sys.modules, email_validator=None), patch.dict("connserver.util.extras._missing"):
-        assert not new_game().new_features
+        assert not new_game().providers
         with pytest.raises(PluginLoadError, match=r"the extra connserver\[providers\]"):
             new_game(mailer=FakeMailer())
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from connserver import Context, Plugin, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.protocol.routes import read_route
 from connserver.testing import TestWorld
@@ -390,16 +389,6 @@ def test_a_released_client_is_refused_or_told_to_leave(tmp_path):
         "as its library falls back"
     )
     assert all("floors above each other, which this client does not" in reply["reason"] for reply in replies)
-
-
-def test_floors_wait_for_the_end_of_an_upgrade(tmp_path):
-    assert town(level(tmp_path)).plugin.newest_features == ["world town has a map with floors"]
-    _, world, _ = start(tmp_path, HOUSE[:3])
-    for group in world._cluster.groups:
-        group.dispatcher.level = FeatureLevel.RETRIES - 1
-    assert (
-        world.login("ben").call("room.join", room="town", chunks=True, floors=True)["error"] == "bad_argument"
-    )
 
 
 def test_an_override_of_clicks_must_take_the_elevation(tmp_path):

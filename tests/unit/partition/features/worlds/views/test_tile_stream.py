@@ -242,5 +242,4 @@ def test_a_feature_that_clients_never_see_admits_earlier_libraries():
             self.remove()
 
     world = TestWorld([game.plugin])
-    assert world._cluster.plugins.worlds["realm"].new_features
     assert world.login("old").join("realm") == "realm"
