@@ -52,7 +52,6 @@ from partition.features.sync.state_sync import StateSync
 from partition.features.transactions.borrowers import Borrowers
 from partition.features.transactions.recall import Recall
 from partition.features.undo.undos import Undos
-from partition.features.worlds.instances import RECORD_LEVELS
 from partition.features.worlds.services import WorldServices
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.handlers.effects import Background, Outcome
@@ -346,16 +345,9 @@ class Group:
 
     def set_level(self, level: int) -> None:
         """Adopt the cluster's feature level."""
-        if self.dispatcher.level < FeatureLevel.INPUTS <= level:
-            self.sync.shared.inputs_enabled(self.plugins)
-        extends_instances = any(self.dispatcher.level < each <= level for each in RECORD_LEVELS)
         if self.dispatcher.level < FeatureLevel.RESTORES <= level:
             self.dispatcher.schedule.restart()  # so that `Invitations` protects its older rooms now
         self.dispatcher.level = level
-        if extends_instances:
-            with self.event():
-                self.worlds.instances.load()
-        self.inputs.refresh()
 
     def run_inputs(self) -> None:
         """Run all queued inputs now, without waiting for their ticks."""

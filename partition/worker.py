@@ -23,7 +23,6 @@ from connserver.cluster.activity_page import ActivityWriter, activity_page_path
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.admin_api.topology import SplitGroup
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     BACKUP,
     DRAINING,
@@ -604,10 +603,6 @@ class Worker:
 
     def _split(self, primary: Primary, request: AdminRequest) -> None:
         """Split the group. This worker then becomes a backup, and serves the rest under its next grant."""
-        if self._role.level < FeatureLevel.SPLIT:
-            why = "groups can be split when the upgrade is finished: run `cs-cluster upgrade --finish`"
-            self._reply(AdminReply.failure(request.number, ClusterError(why)))
-            return
         try:
             split = parse_request(request.command, request.arguments, group=self._group, ignore_unknown=True)
             assert isinstance(split, SplitGroup)

@@ -474,7 +474,6 @@ class RunContext(Context):
     def _require_user(self, user: Object, what: str) -> None:
         if not isinstance(user, Object) or not is_user(user):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
-        self.require_level(FeatureLevel.PRIVACY)
 
     def require_level(self, level: FeatureLevel) -> None:
         """Raise Refused until an upgrade to this feature level is finished."""
@@ -621,7 +620,6 @@ class RunContext(Context):
         return reply
 
     def _start_job(self, function: DurableFunction, then: Method | None, arguments: dict[str, Any]) -> Reply:
-        self.require_level(FeatureLevel.CLUSTER_TIME)
         job_id = arguments.pop(JOB_ID) if JOB_ID in arguments else self._new_job_id(function, arguments)
         if not isinstance(job_id, str) or not 0 < len(job_id) <= JOB_ID_CHARS or not job_id.isprintable():
             raise TypeError(f"{function.name}: `{JOB_ID}` must be 1 to {JOB_ID_CHARS} printable characters")
@@ -793,7 +791,6 @@ class RunContext(Context):
             name = self.method.name
             if name not in self.plugins.internals and name not in self.plugins.methods:
                 raise ValueError(f"{name} cannot wait for ctx.background; do not return its Reply")
-            self.require_level(FeatureLevel.CLUSTER_TIME)
         if len(self.effects) > 1:
             raise ValueError(f"{NOTHING_ELSE}: this one also sends or calls something")
         self.transaction.refuse_changes(f"{NOTHING_ELSE}: this one also changes objects")

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from msgspec import Struct
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OR_BORROW, AdvisesAsking
 from connserver.limits import TRACKED_ENTITIES
 from connserver.plugin.context import Callback, Target
@@ -154,7 +153,6 @@ class RunEntities(Struct, gc=False):
     def track(self, avatar: Avatar, targets: Iterable[Target]) -> None:
         """See `Avatar.track`."""
         self.require_own(avatar, "track entities")
-        self._context.require_level(FeatureLevel.CLUSTER_TIME)
         if isinstance(targets, str | Object):
             raise TypeError("track takes a list that replaces the former one; write self.track([target])")
         entities = set(map(oid_of, targets)) - {avatar.oid}

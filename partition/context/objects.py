@@ -150,7 +150,6 @@ class RunObjects(Objects):
         **arguments: Any,
     ) -> Reply[Any]:
         context = self._context
-        context.require_level(FeatureLevel.UPDATES)
         search = checked_search(self._kind(kind), where or {}, order_by, limit, after, show)
         if search.selection.filters:
             context.require_level(FeatureLevel.RESTORES)

@@ -6,7 +6,6 @@ from datetime import datetime, timedelta
 from math import inf, isfinite
 from typing import TYPE_CHECKING, Any
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import MIN_TIMER_PERIOD_S
 from connserver.plugin.checked_calls import checked_timer
 from connserver.plugin.context import Callback, Timer
@@ -52,8 +51,6 @@ class RunTimer(Timer):
                 )
             if after_s is None and at is None:
                 after_s = every_s
-        if every_s or method.signature.borrows:
-            self._context.require_level(FeatureLevel.RETRIES)
         if (after_s is None) == (at is None):
             raise ValueError(f"timer {self._name!r}: give either after_s=… or at=…")
         due = self._context.now + max(0.0, self._seconds(after_s)) if at is None else self._unix_time(at)

@@ -34,7 +34,6 @@ import msgspec
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ParkedCall
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.plugin.results import Result
 from connserver.protocol.ids import format_oid, partition_of
@@ -370,8 +369,6 @@ class Calls:
         request = (
             PendingRequest.of_call(call.continuation, call.awaited_by) if call.continuation else question
         )
-        if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
-            outcome.deferred = False  # like the previous release, whose workers could not answer the request
         if call.is_visit and not outcome.is_restarted:
             outcome.deferred = False  # a sweep would only count the failure of a call that it awaited
         self._outcomes.apply(outcome, call.caller, request)

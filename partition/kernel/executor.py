@@ -35,7 +35,6 @@ from math import inf
 from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.objects import ParkedCall
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import DEFERRED_HANDLERS
 from connserver.protocol.ids import format_oid, parse_oid, partition_of
@@ -479,7 +478,7 @@ class Executor:
         owner = owner_of(work, failure)
         is_flood = is_new and user and method in self._backlog.full.get(owner, ())
         # The requests that cause this work run in the user's own group, so that group has to refuse them.
-        if is_flood and not self._router.is_local(user) and self.dispatcher.level >= FeatureLevel.RETRIES:
+        if is_flood and not self._router.is_local(user):
             self._router.send_volatile(user, BacklogFull(user, method))
         if is_new and not work.owner and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
             return False

@@ -8,7 +8,6 @@ from __future__ import annotations
 from math import inf
 from typing import Any, Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
@@ -48,8 +47,6 @@ class LateRefusals:
             return
         if then.target not in dispatcher.store:
             return
-        if dispatcher.level < FeatureLevel.CLUSTER_TIME:
-            return  # the previous release does not say whether a call has changed anything
         method = dispatcher.plugins.internals[then.method]
         if method.is_built_in:
             return  # it refuses late only where that loses nothing, and a game could not change it

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
@@ -116,7 +115,7 @@ class TimerRuns:
         if (outcome := self.attempt(timer, invocation, failures)) is None:
             return
         # Undo expects a timer to be consumed in the first transaction of its action.
-        is_consumed = not (outcome.is_restarted and self.follows_transactions)
+        is_consumed = not outcome.is_restarted
         if is_consumed and outcome.effects and outcome.caller is None:
             dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
@@ -147,7 +146,7 @@ class TimerRuns:
             invocation.caller = replace(invocation.caller, action=payment)
         outcome = self._outcomes.executor.execute(invocation, work)
         self._running = None
-        if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
+        if outcome is None or outcome.is_skipped or outcome.is_restarted:
             self.timers.put_back(timer)
             (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
             entry = self._outcomes.executor.retries.entries.get(timer.oid)
@@ -190,11 +189,6 @@ class TimerRuns:
         )
 
     @property
-    def follows_transactions(self) -> bool:
-        """Whether a timer outlasts the start of its transaction. The previous release would leave it."""
-        return self.dispatcher.level >= FeatureLevel.RETRIES
-
-    @property
     def held(self) -> int:
         """How many timers are parked because their map or method is missing, changed or quarantined."""
         entries = self._outcomes.executor.retries.entries.values()
@@ -234,8 +228,6 @@ class _DueTimer(Work):
             self.runs.fire(self.timer, guard, failures)
 
     def restarted(self, call: Call) -> Call:
-        if not self.runs.follows_transactions:
-            return call
         return replace(call, timer=(self.timer.name, self.timer.due), rerun=call.rerun or Rerun({}, False))
 
     def abandon(self, error: Refusal) -> None:

@@ -220,7 +220,7 @@ class Timers:
         timer = Timer(
             oid, change.oid, change.name, change.method, change.due, change.arguments, change.every_s
         )
-        if timer.every_s and self._dispatcher.level >= FeatureLevel.UPDATES:
+        if timer.every_s:
             timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
         is_paid = change.is_paid or (former is not None and former.is_paid)
         if is_paid and self._dispatcher.level >= FeatureLevel.RESTORES:

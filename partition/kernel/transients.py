@@ -20,7 +20,6 @@ from typing import Any, ClassVar, Final
 from msgspec import DecodeError
 from msgspec.msgpack import Decoder
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
 from connserver.protocol.ids import format_oid, partition_of
@@ -328,7 +327,7 @@ class Transients:
     def _save_large(self, oid: int, data: bytes) -> None:
         snapshot, state = self._unpaged.get(oid), self._store.transients_of(oid)
         assert state is not None
-        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= FeatureLevel.INPUTS:
+        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES:
             self._delete_unpaged(oid)
             self._save_parts(oid, self._start_paging(oid), *state)
         elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):

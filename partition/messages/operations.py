@@ -442,9 +442,9 @@ class Hear(Operation, tag="bot.hear"):
 class CallObject(Operation, tag="call"):
     """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
-    For `named` and `sensitive`, see `Call`. Earlier releases ignore them. `is_quiet`: the server has made the
-    call for a handler that had to wait, so a missing target is no mistake. For the previous release, it
-    is also set with `missing_ok`. `is_hook` and `runs_once` select the policies STORED and ONCE.
+    For `named` and `sensitive`, see `Call`. `is_quiet`: the server has made the call for a handler that had
+    to wait, so a missing target is no mistake. A call with `missing_ok` sets it too. `is_hook` and
+    `runs_once` select the policies STORED and ONCE.
     For `sender` and `position`, see `partition.kernel.waiting.call_order`; a call without a sender has no
     order. `failures`: how many attempts in a row had failed when it last had to wait or move.
     """

@@ -134,7 +134,7 @@ class PluginCommands:
             self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
             return
         if (running := self._running) is None:
-            self._running = PolledCommand(self._loop, message, self._reply, self._level())
+            self._running = PolledCommand(self._loop, message, self._reply)
             self._start(self._apply_change(self._running, request, change))
         elif not running.resume(message):
             if change.action == "rollback" != running.message.arguments["action"] and running.progress:

@@ -7,9 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from connserver.cluster.admin_api.plugins import STILL_CHECKING
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import PluginLoadError, Retryable, StillChecking
+from connserver.errors import PluginLoadError, StillChecking
 
 REPORT_INTERVAL_S = 1.0
 ABANDONED_AFTER_S = 5.0
@@ -21,11 +20,7 @@ class PolledCommand:
     """Answers each request with the progress, if there is any, until the last one gets the result."""
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        message: AdminRequest,
-        reply: Callable[[AdminReply], None],
-        level: int,
+        self, loop: asyncio.AbstractEventLoop, message: AdminRequest, reply: Callable[[AdminReply], None]
     ) -> None:
         self.message = message
         self.started_at = loop.time()
@@ -33,8 +28,6 @@ class PolledCommand:
         self.cancellation = ""
         """Why the next `report` raises."""
         self._reply = reply
-        # The commands of release 0.6.0 would give up at a code that they do not know.
-        self._progress_type = StillChecking if level >= FeatureLevel.UPDATES else Retryable
         self._is_awaited = asyncio.Event()
         self._is_awaited.set()
         self._reporter = loop.create_task(self._report_progress())
@@ -59,11 +52,8 @@ class PolledCommand:
             await asyncio.sleep(REPORT_INTERVAL_S)
             if self.progress:
                 self._is_awaited.clear()
-                self._reply(
-                    AdminReply.failure(
-                        self.message.number, self._progress_type(STILL_CHECKING + self.progress)
-                    )
-                )
+                progress = StillChecking(STILL_CHECKING + self.progress)
+                self._reply(AdminReply.failure(self.message.number, progress))
 
     async def _wait_for_request(self) -> bool:
         if not self._is_awaited.is_set() and self.cancellation != ABANDONED:

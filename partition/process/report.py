@@ -7,7 +7,6 @@ from itertools import islice
 from typing import Any
 
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.cluster.messages.routes import StatusRow
 from connserver.protocol.ids import format_oid
@@ -105,8 +104,6 @@ def _operations(group: Group) -> list[OperationRecord]:
 
 def backlogs(group: Group) -> list[str]:
     """Name the kinds of work that are late enough for an alert."""
-    if group.dispatcher.level < FeatureLevel.RETRIES:
-        return []
     is_late = {
         "jobs": group.jobs.delay_s > JOBS_LATE_S,
         "timers": group.timer_runs.delay_s > TIMERS_LATE_S,

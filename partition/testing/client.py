@@ -12,7 +12,6 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from connserver.client.reading import error_of
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.plugin import Object
@@ -167,8 +166,7 @@ class Client:
         former, view = self._worlds.get(name), WorldView(self, name)
         self._worlds[name] = view
         try:
-            is_upgraded = self._cluster.groups[0].dispatcher.level >= FeatureLevel.RETRIES
-            self.join(name, chunks=True, **({"floors": True} if is_upgraded else {}))
+            self.join(name, chunks=True, floors=True)
         except ClientError:
             self._worlds.pop(name)
             self._worlds |= {name: former} if former else {}

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgpack
 
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.cluster.messages import Image, OutputBatch, OutputKind, RequestKind
 from connserver.cluster.messages.updates import message_for
 from connserver.errors import ClientError, PluginLoadError
@@ -171,10 +171,13 @@ class Cluster:
             self.plugins = deployed.fresh_table()
 
     def set_level(self, level: int) -> None:
-        """Set the feature level of all groups, to test what happens during a rolling upgrade."""
-        self._level = level
+        """Set the feature level of all groups, to test what happens during a rolling upgrade.
+
+        A level below `OLDEST` is raised to it, as when a cluster starts with the data of an old release.
+        """
+        self._level = max(level, OLDEST)
         for group in self.groups:
-            group.set_level(level)
+            group.set_level(self._level)
 
     def _start(self, number: int, store: TrackingStore) -> Group:
         self._starts += 1

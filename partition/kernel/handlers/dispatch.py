@@ -23,7 +23,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS
@@ -356,7 +355,7 @@ class BaseDispatcher(ABC):
         if not (outcome.images or outcome.effects or outcome.edits):
             return outcome
         interceptor = self.plugins.interceptor
-        if interceptor and not (caller.user or caller.action) and self.level >= FeatureLevel.RETRIES:
+        if interceptor and not (caller.user or caller.action):
             for target in targets:
                 caller = interceptor.with_source(caller, method, target)
         return self.record_cause(outcome, caller, method.name)

@@ -8,7 +8,6 @@ from itertools import chain
 from typing import Any, ClassVar
 
 from connserver.cluster.admin_api.objects import ParkedCall
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import DISCARDED_PER_METHOD
 from connserver.protocol.records import replace
@@ -61,8 +60,6 @@ class DiscardedWork:
 
     def add(self, failure: Failure, reason: str, arguments: Mapping[str, Any], kind: str = "call") -> None:
         """List work, without reporting an incident."""
-        if self._dispatcher.level < FeatureLevel.UPDATES:
-            return  # the previous release would not erase a user from the record
         users = self._by_method.setdefault(failure.method, {})
         omitted = self._displace(users) if len(users) >= DISCARDED_PER_METHOD else 0
         shown = format_arguments(self._dispatcher.plugins, failure.method, arguments)

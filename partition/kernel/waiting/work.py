@@ -149,7 +149,7 @@ class Repeat(Work):
 class Waiter(StoredRecord):
     """A packed operation that waits for the object `body`, in its partition.
 
-    With 0, it is postponed or has had a `failure`. The previous release resumes both when it loads them.
+    With 0, it is postponed or has had a `failure`.
     `timers_of` is the object for whose timers it is postponed, or 0.
     """
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from connserver.cluster.admin_api.objects import CancelJobs, JobPage, JobsCancelled, ListJobs
-from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import Unsupported
 from connserver.protocol.ids import format_oid, parse_oid
 from partition.group import Group
 from partition.objects.schema.masking import JOB
@@ -15,14 +13,8 @@ CANCEL_SLICE_S: Final = 0.01
 """How long one command runs `then` handlers before players get their turn."""
 
 
-def _require_level(group: Group) -> None:
-    if group.dispatcher.level < FeatureLevel.RETRIES:
-        raise Unsupported("to list or cancel waiting jobs, run `cs-cluster upgrade --finish` first")
-
-
 def list_jobs(request: ListJobs, group: Group, now: float) -> JobPage:
     """Return the matches among the next batch of stored jobs."""
-    _require_level(group)
     rows, last = [], None
     for image in next(group.store.batches(JOB, parse_oid(request.after) if request.after else -1), []):
         row, last = group.jobs.describe(image.oid), image.oid
@@ -35,7 +27,6 @@ def list_jobs(request: ListJobs, group: Group, now: float) -> JobPage:
 
 def cancel_jobs(request: CancelJobs, group: Group, now: float) -> JobsCancelled:
     """Cancel jobs until the time slice ends."""
-    _require_level(group)
     stopwatch = group.scheduler.ticks.clock
     until, examined, cancelled = stopwatch() + CANCEL_SLICE_S, 0, 0
     for oid in [parse_oid(text) for text in request.oids]:

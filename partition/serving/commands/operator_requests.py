@@ -222,9 +222,10 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
         renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         states=[f"{table.renamed_kinds.current(each.kind.name)}:{each.name}" for each in table.all_states],
-        follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
         has_payment_stamps=group.dispatcher.level >= FeatureLevel.RESTORES,
-        has_undo_transactions=group.dispatcher.level >= FeatureLevel.RETRIES,
+        # The commands of release 0.7.0 take these two for False if they are missing.
+        follows_entities=True,
+        has_undo_transactions=True,
         instance_kinds=[
             each.kind.name for world in table.worlds.values() for each in world.instances.values()
         ],
@@ -328,8 +329,6 @@ def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> pla
 
 
 def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
-    if group.dispatcher.level < FeatureLevel.PRIVACY:
-        raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
     with group.event(now):
         group.session_services.erasures.begin(request.user, request.operator)
     return Empty()

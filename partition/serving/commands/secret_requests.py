@@ -6,15 +6,12 @@ from typing import Final
 
 from connserver.cluster.admin_api.base import Empty, Handler
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRemoved, Secrets, SetSecret
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.secrets import NAME_RULE, is_secret_name
 from partition.features.administration.plugin_secrets import EncryptedSecret
 from partition.group import Group
 
 
 def _set_secret(request: SetSecret, group: Group, now: float) -> Empty:
-    if group.dispatcher.level < FeatureLevel.PRIVACY:
-        raise ValueError("secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`")
     _check_name(request.name)
     group.set_time(now)
     group.secrets.set(request.name, EncryptedSecret(request.ciphertext, request.updated))

@@ -21,7 +21,6 @@ from connserver import (
     shared,
     transient,
 )
-from connserver.cluster.feature_levels import FeatureLevel
 from partition.testing import TestWorld
 
 plugin = Plugin("coins", version="1.0.0")
@@ -148,8 +147,6 @@ def ticks(world: TestWorld) -> list[int]:
 def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int, steps: int) -> None:
     random = Random(seed)
     world = TestWorld([plugin], partitions=1 + seed % 2, seed=seed)
-    if seed % 4 == 3:
-        world._cluster.set_level(FeatureLevel.PRIVACY)
     names = ["ann", "bob", "cy"]
     miners = [world.login(name) for name in names]
     for miner in miners:

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Accounts
 from connserver.testing import Client, TestWorld
 from partition.kernel.late_refusals import REPEAT_S
@@ -110,11 +109,4 @@ def test_a_wrong_password_causes_no_incident_although_it_is_counted() -> None:
     Accounts(game, "account")
     world = TestWorld([game])
     assert world.guest("phone").call("account.enter", name="ann", password="not the one")["code"] == "wrong"
-    world.check()
-
-
-def test_results_of_the_previous_release_are_not_judged() -> None:
-    world, ann, bob = start()
-    world._cluster.set_level(FeatureLevel.CLUSTER_TIME - 1)
-    ann.call("game.take", to=bob.oid, steps=["write"])
     world.check()

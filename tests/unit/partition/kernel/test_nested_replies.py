@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.http import HttpRequest, HttpResponse
 from connserver.world import Avatar, TileMap, World
 from partition.testing.client import Client
@@ -273,12 +272,3 @@ def test_a_webhook_repeats_a_failed_call_only_if_it_was_compensated(then: str, g
     chain.world.put(chain.dan, end="accept")
     assert (chain.world.http("POST", "/pay").status == 200) == bool(then)
     assert chain.gold[1:] == gold
-
-
-def test_during_an_upgrade_a_called_method_answers_at_once() -> None:
-    chain = Chain()
-    chain.world._cluster.set_level(FeatureLevel.CLUSTER_TIME - 1)
-    assert "by" not in chain.give() and chain.gold == PAID
-    chain.world.put(chain.dan, end="think")
-    assert chain.cat.call("game.give")["code"] == "upgrading"
-    chain.check()

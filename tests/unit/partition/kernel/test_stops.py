@@ -6,10 +6,11 @@ from math import inf
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, RoomObject
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Accounts
 from connserver.protocol.ids import object_id
+from connserver.protocol.records import replace
 from connserver.world import Avatar, Instance, TileMap, World
+from partition.features.worlds.records import StoredInstance
 from partition.kernel import stops
 from partition.kernel.stops import STOPS_LOCAL, StoredStops
 from tests.support.assembled import assembled_world
@@ -230,15 +231,16 @@ def test_a_visit_counts_although_the_instance_could_not_expire_then(world):
     assert_days_left(world, KEPT_DAYS)
 
 
-def test_an_instance_stores_its_time_once_the_upgrade_is_finished():
+def test_an_old_instance_without_a_stored_time_gets_one_when_it_is_loaded():
     world = assembled_world([game()], 1)
-    world._cluster.set_level(FeatureLevel.RETRIES)
     visit(world)
+    objects = world._cluster.groups[0].system_objects
+    ((oid, instance),) = objects.all(StoredInstance)
+    objects.put(oid, replace(instance, used_until=0.0))  # as release 0.6.0 stored it
     (image,) = world._cluster.groups[0].store.images("cs.entity.instance")
     assert b"used_until" not in image.data
     world.restart(92 * DAY_S)
     assert kept_after(world, 0) == ALL
-    world._cluster.set_level(FeatureLevel.UPDATES)
     kept_after(world, 4)
     world.restart(0)
     assert_days_left(world, 6)

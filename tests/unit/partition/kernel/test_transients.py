@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, transient
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.records import replace
 from partition.kernel import transient_pages, transients
 from partition.kernel.turn import Turn
@@ -180,14 +179,16 @@ def test_a_snapshot_that_shrinks_is_one_object_again(world: TestWorld) -> None:
     assert after_restart(world, ann) == {"name": "", "x": 2, "wake": [2], "target": ann.oid, "nets": {}}
 
 
-def test_a_large_snapshot_is_not_paged_until_the_upgrade_is_finished(world: TestWorld) -> None:
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+def test_a_large_snapshot_of_an_old_release_is_read_and_then_paged(world: TestWorld) -> None:
     ann = world.login("ann")
-    ann.call("boat.cast", first=0, count=10_000)
+    ann.call("boat.cast", first=0, count=1)
     world.advance(0.5)
+    objects = world._cluster.groups[0].system_objects
+    ((oid, snapshot),) = objects.all(transients.StoredSnapshot)
+    nets = {f"net{number}": [number, 0] for number in range(10_000)}
+    objects.put(oid, replace(snapshot, fields={"nets": nets}))
     assert (snapshots(world), snapshots(world, TRANSIENT_PART)) == (1, 0)
     assert len(after_restart(world, ann)["nets"]) == 10_000
-    world._cluster.set_level(FeatureLevel.INPUTS)
     ann.call("boat.move", x=1)
     world.advance(0.5)
     assert snapshots(world) == 0 and len(after_restart(world, ann)["nets"]) == 10_000

@@ -9,7 +9,6 @@ import pytest
 
 from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject, sensitive
 from connserver.admin.calls import abandon_discarded, abandon_job, list_parked_calls, retry_call
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, NotFound
 from connserver.protocol.records import replace
 from connserver.testing import TestWorld
@@ -268,15 +267,6 @@ def test_new_options_remain_arguments_of_methods_that_declare_them(game):
     game.set(released, after_s=1, every_s=2)
     game.do(lambda ctx, me: ctx.call(me, released, missing_ok=5))
     assert game.gold_after(10) == 7
-
-
-def test_new_timers_wait_for_the_end_of_an_upgrade(game):
-    game.groups[0].set_level(FeatureLevel.CLUSTER_TIME)
-    assert (
-        game.set(earn, every_s=1)["code"]
-        == game.set(tax, after_s=1, payer=game.bob.oid)["code"]
-        == "upgrading"
-    )
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
@@ -586,15 +576,6 @@ def test_the_list_is_bounded_at_the_expense_of_whoever_floods_it(game, monkeypat
     assert (
         abandon_discarded(operator(game.world), progress=Mock()).abandoned == 3 and not game.world.discarded
     )
-
-
-def test_the_previous_release_finds_no_new_records(game):
-    game.groups[0].set_level(FeatureLevel.RETRIES)
-    FAULTS["earn"] = KeyError
-    game.do(lambda ctx, me: ctx.call(me, earn, gold=sensitive(1)))
-    game.set(earn, every_s=10)
-    (timer,) = game.groups[0].store.images("cs.timer")
-    assert b"in_period" not in timer.data and not game.world.discarded
 
 
 # --- rooms ---
