@@ -138,14 +138,14 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
             join.signature.rest or join.signature.takes(name) or name in join.signature.also
         )
 
-    def is_watched(self, fields: Message) -> bool:
+    def is_spectator_join(self, fields: Message) -> bool:
         """Whether a join with these fields is that of a spectator.
 
         For kinds without spectators, `watch` is a field like others.
         """
         return "on_watch" in self.hooks and fields.get("watch") is True
 
-    def said(self, fields: Message) -> Message:
+    def without_default_watch(self, fields: Message) -> Message:
         """Return a join's fields without `watch: false`, unless `watch` is an ordinary field of this kind."""
         if "on_watch" not in self.hooks or fields.get("watch") is not False or self.takes("watch"):
             return fields
@@ -185,21 +185,21 @@ class HttpRoute(Struct, frozen=True, kw_only=True, eq=False):
     """A `@plugin.http` handler.
 
     * `choose`: returns a request's idempotency key, and the name of the object on which `run` answers it.
-    * `is_users`: whether that object is the requesting user's.
+    * `runs_on_user`: whether that object is the requesting user's.
     * `key_scope`: the method and path under which its idempotency keys are stored.
     * `declares_scope`: whether the plugin has set `key_scope` explicitly.
     """
 
     run: Method
     choose: Method
-    is_users: bool
+    runs_on_user: bool
     key_scope: str
     declares_scope: bool
 
 
 class PluginTable(MethodTable, kw_only=True, eq=False):
     """The declarations of all attached plugins. `plugins`: name → version. `internals`: by full name.
-    `https`: by HTTP method and path.
+    `http_routes`: by HTTP method and path.
 
     `methods`: all that clients can call. If several kinds of rooms have a method of one name, it is that of
     one of them; `room_method` finds the right one.
@@ -233,7 +233,7 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
     guards: dict[str, list[Method]] = field(default_factory=dict)
     gates: list[Method] = field(default_factory=list)
     admissions: list[Method] = field(default_factory=list)
-    https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
+    http_routes: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
     providers: list[Provider] = field(default_factory=list)
     level_10_features: dict[str, str] = field(default_factory=dict)
     """By plugin, something that its parts do and release 0.7.0 cannot."""

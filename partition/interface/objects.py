@@ -57,14 +57,14 @@ def running_plugins(images: Iterable[Image]) -> list[StoredPlugin]:
 
 
 def imported_code(images: Iterable[Image]) -> list[Files]:
-    """Return the versions that workers import: those that run, and those that lend their migrations."""
+    """Return the versions that workers import: those that run, and those whose migrations are needed."""
     store = Store()
     store.load(images)
     code = read_code(store)
     digests = []
     for _, fields in readable(store.images(PLUGIN_SET_KIND)):
         for plugin in PluginSet.of(fields).plugins:
-            digests += [each.digest for each in (plugin.chosen, plugin.newer, *plugin.lenders) if each]
+            digests += [each.digest for each in (plugin.chosen, *plugin.migration_sources)]
     return [unpack(code[digest]) for digest in dict.fromkeys(digests) if digest in code]
 
 

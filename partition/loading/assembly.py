@@ -73,7 +73,7 @@ def assemble(
     *,
     is_test: bool = False,
     legacy: Container[str] = (),
-    lenders: Iterable[Plugin] = (),
+    earlier_sources: Iterable[Plugin] = (),
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
@@ -81,13 +81,13 @@ def assemble(
     still be stored in a form that the older version does not know. `running` names the plugins that the
     cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
     also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
-    conversions of releases before 0.6.0. `lenders` are like `newer`, which takes precedence.
+    conversions of releases before 0.6.0. `earlier_sources` are like `newer`, which takes precedence.
     """
-    listed, lenders = list(plugins), [*lenders, *newer]
+    listed, earlier_sources = list(plugins), [*earlier_sources, *newer]
     with held_warnings() as warnings:
-        table = _build(listed, reversed(lenders), running, is_test, legacy)
+        table = _build(listed, reversed(earlier_sources), running, is_test, legacy)
     for plugin in listed:
-        apply_type_migrations(plugin, lenders, table)
+        apply_type_migrations(plugin, earlier_sources, table)
     for source, reason in warnings:
         table.warnings.append(f"{source.file}:{source.line}: {reason}")
         plugin = next((each for each in listed if source.file.startswith(f"{each.folder}/")), listed[0])

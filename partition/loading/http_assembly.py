@@ -32,7 +32,7 @@ LOG_INTERVAL_S: Final = 10.0
 def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> None:
     """Add a callback for HTTP requests; PluginLoadError if it does not fit."""
     name, source = declared.name, declared.source
-    other = table.https.get((declared.method, declared.path))
+    other = table.http_routes.get((declared.method, declared.path))
     if other is not None:
         source.refuse(
             f"{name}: {declared.method} {declared.path} is already handled by {other.run.name} of plugin "
@@ -69,10 +69,10 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
         )
 
     nothing = Signature(name, None, (), False, False, frozenset())
-    table.https[declared.method, declared.path] = HttpRoute(
+    table.http_routes[declared.method, declared.path] = HttpRoute(
         run=method(declared.function, signature, create=declared.create),
         choose=method(_selector(declared), nothing),
-        is_users=cls is not None and declared.on is None,
+        runs_on_user=cls is not None and declared.on is None,
         key_scope=declared.key_scope or f"{declared.method} {declared.path}",
         declares_scope=bool(declared.key_scope),
     )

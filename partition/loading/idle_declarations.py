@@ -53,7 +53,7 @@ def _is_spread(cls: type[Object], table: PluginTable) -> bool:
     """Whether the game cannot choose the partition of a kind's objects, because a name or a place does."""
     if base_of(cls) is not Object or cls is table.kind_of_user().cls:
         return True
-    handlers = [*table.declared_internals, *(route.run for route in table.https.values())]
+    handlers = [*table.declared_internals, *(route.run for route in table.http_routes.values())]
     return any(handler.create and handler.signature.me is cls for handler in handlers)
 
 

@@ -28,9 +28,9 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
         forms.own[migration.name].append(migration)
     for migration in plugin.type_migrations:
         (_check_enum if isinstance(migration.target, EnumType) else _check_record)(migration, forms)
-    for migration, converted in _lent(plugin, newer):
-        forms.lent[migration.name].append((migration, converted))
-    if not forms.own and not forms.lent:
+    for migration, converted in _undone(plugin, newer):
+        forms.undone[migration.name].append((migration, converted))
+    if not forms.own and not forms.undone:
         return
     table.former_forms[plugin.name] = forms
     # In place, because the classes and other entries of the table refer to them.
@@ -50,13 +50,13 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
             force_setattr(world, "row_format", crc32(layout.encode(), world.row_format))
 
 
-def _lent(plugin: Plugin, newer: Iterable[Plugin]) -> Iterator[tuple[TypeMigration, dict[str, Type]]]:
+def _undone(plugin: Plugin, newer: Iterable[Plugin]) -> Iterator[tuple[TypeMigration, dict[str, Type]]]:
     """Yield the migrations of other versions. Of several with the same lines, only the last is needed."""
     by_lines = {}
-    for lender in (each for each in newer if each.name == plugin.name):
-        with preferring([lender.package] if lender.package else []):
-            lent = [(each, _converted_types(each)) for each in lender.type_migrations]
-        by_lines[tuple((str(each), *types.values()) for each, types in lent)] = lent
+    for source in (each for each in newer if each.name == plugin.name):
+        with preferring([source.package] if source.package else []):
+            undone = [(each, _converted_types(each)) for each in source.type_migrations]
+        by_lines[tuple((str(each), *types.values()) for each, types in undone)] = undone
     return chain.from_iterable(by_lines.values())
 
 

@@ -51,7 +51,7 @@ def _user_handlers(table: PluginTable) -> Iterator[tuple[type[Object], Method]]:
     """Yield the handlers that run on user objects and annotate `me`, each after that class."""
     hooks = [method for methods in (*table.hooks.values(), *table.guards.values()) for method in methods]
     hooks += [*table.profiles, *table.profile_changes, *table.exports]
-    own = [route.run for route in table.https.values() if route.is_users]
+    own = [route.run for route in table.http_routes.values() if route.runs_on_user]
     for method in [*table.methods.values(), *hooks, *own]:
         cls = method.signature.me
         if cls is not None and cls is not Object and not method.room:

@@ -323,7 +323,7 @@ class PluginCommands:
         scan = LiveScan(GroupValues(store, self._versions.current.table, self._awaited_work), self._report)
         try:
             plan = await self._plan(change, scan)
-            plan = replace(plan, verdict=await scan.named(plan.verdict))
+            plan = replace(plan, result=await scan.named(plan.result))
             self._check = _Check(key, plan, scan, self._loop.call_later(CHECK_KEPT_S, self._expire_check))
             return self._check
         finally:

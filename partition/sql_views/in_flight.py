@@ -13,7 +13,7 @@ import msgpack
 import orjson
 
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import Groups, format_oid
+from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.archive.in_flight import InFlight
 from partition.messages.operations import CallObject, Return, UndoTransaction, WriteBack
@@ -71,14 +71,6 @@ def calls_in(in_flight: InFlight) -> Iterator[tuple[str | None, str | None, str]
                 yield format_oid(call.target), call.method, orjson.dumps(numbers).decode()
             case Return() | CallEntity(result=Return()):
                 yield None, None, "{}"
-
-
-def overlaid_images(snapshot: Iterable[Image], groups: Groups) -> list[Image]:
-    """Return all objects of a consistent snapshot as the views show them."""
-    images = {image.oid: image for image in snapshot if image.data is not None}
-    overlay = overlay_of(InFlight(images.values(), groups), lambda oids: filter(None, map(images.get, oids)))
-    images.update((image.oid, image) for image in overlay)
-    return [image for image in images.values() if image.data is not None]
 
 
 def _edited(image: Image, back: WriteBack) -> Image:

@@ -42,14 +42,14 @@ class Deployment:
                 if is_rollback
                 else [*filter(replaced.table.uses_migrations_of, replaced._rolled_back)]
             )
-        self._newer: list[Plugin] = replaced._lenders() if replaced else []
+        self._newer: list[Plugin] = replaced._migration_sources() if replaced else []
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}
         self._snapshots: dict[str, GlobalsSnapshot] = {}
         self._imports: dict[str, SharedPackage] = {}
         self._load(listed)
 
-    def _lenders(self) -> list[Plugin]:
+    def _migration_sources(self) -> list[Plugin]:
         return [*filter(self.table.uses_migrations_of, self._newer + self._rolled_back), *self._plugins]
 
     def fresh_table(self) -> PluginTable:
@@ -78,7 +78,7 @@ class Deployment:
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))
-            self.table = assemble(self._plugins, self._rolled_back, is_test=True, lenders=self._newer)
+            self.table = assemble(self._plugins, self._rolled_back, is_test=True, earlier_sources=self._newer)
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()

@@ -17,7 +17,7 @@ from partition.versions.compatibility.declarations import Declarations, declarat
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.fixed_options import FixedOptions
 from partition.versions.compatibility.kept_speeds import speed_warnings
-from partition.versions.compatibility.scan import Scan, Verdict
+from partition.versions.compatibility.scan import Scan, ScanResult
 from partition.versions.compatibility.stored_data import stored_data
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.impact.assess import assess
@@ -71,25 +71,25 @@ class Update:
         for values in self._values:
             self._scan.test(values.all(self._scan.scope))
 
-    def conclude(self, *, delete_data: bool, allow_harm: bool) -> Verdict:
+    def conclude(self, *, delete_data: bool, allow_harm: bool) -> ScanResult:
         """Test the last writes. Raises PluginLoadError if the change needs a consent that it lacks."""
         for group, values in zip(self._groups, self._values, strict=True):
             group.run_inputs()
             values.close()
             self._scan.test(values.remaining())
-        verdict, stores = self._scan.verdict(), [group.store for group in self._groups]
-        impacts = totals([*self._impacts, *(with_names(each, stores) for each in verdict.impacts)])
-        if not delete_data and (deleted := deletions([*impacts, *verdict.dropped])):
+        result, stores = self._scan.result(), [group.store for group in self._groups]
+        impacts = totals([*self._impacts, *(with_names(each, stores) for each in result.impacts)])
+        if not delete_data and (deleted := deletions([*impacts, *result.dropped])):
             raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
         harms = [str(each) for each in impacts if each.harms]
-        harms += [f"{each.text}." for each in verdict.resets if not (each.is_removed or delete_data)]
+        harms += [f"{each.text}." for each in result.resets if not (each.is_removed or delete_data)]
         if harms and not allow_harm:
             if self._is_rollback:
                 harms.append(ROLLBACK_ADVICE)
             raise PluginLoadError("\n".join([*harms, "To go ahead anyway, pass allow_harm=True"]))
-        self.notes = [*(str(each) for each in verdict.impacts if not each.harms), *verdict.warnings]
+        self.notes = [*(str(each) for each in result.impacts if not each.harms), *result.warnings]
         hidden = [str(each) for each in totals(self._impacts) if not (each.deletes or each.harms)]
-        return replace(verdict, warnings=[*hidden, *self._warnings])
+        return replace(result, warnings=[*hidden, *self._warnings])
 
 
 def warn_only(text: str) -> None:

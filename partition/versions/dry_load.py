@@ -2,6 +2,9 @@
 
 Loading a plugin runs its code, which may crash, hang or exhaust memory, so a worker loads a new version only
 after this dry run; see `dry_run`. It answers a `Load`, then any number of `Test`, and then a `Finish`.
+
+Fields keep their released names in these messages: if ConnServer's files are replaced under a running worker,
+it starts this program from the next release.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from pathlib import Path
 from typing import IO, Final, TypeAlias
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 
 from connserver import system
 from connserver.cluster.feature_levels import FeatureLevel
@@ -31,7 +34,7 @@ from partition.loading.assembly import assemble
 from partition.loading.loader import load_plugin, packages_of
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.kept_speeds import speed_warnings
-from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
+from partition.versions.compatibility.scan import Item, Scan, ScanResult, Scope
 from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.impact.outline import Outline, outline_of
 
@@ -51,8 +54,10 @@ class MemoryBudget(Struct, frozen=True):
 class Load(Struct, frozen=True, tag=True):
     """Load the plugins in these folders, and compare the one that has `changed` with the `old` declarations.
 
-    `newer`, `lenders`, `running` and `legacy` are passed to `assemble`. `budget` is None without a limit.
-    With `can_revert`, the reply is empty if the plugins need the running version's migrations back.
+    * `newer`, `earlier_sources`, `running` and `legacy` are passed to `assemble`.
+    * `budget` is None without a memory limit.
+    * `can_revert`: the reply is empty if the plugins need the running version as a migration source, as when
+      an operator reloads older code. The worker then repeats the request with that source.
     """
 
     plugins: list[str]
@@ -61,7 +66,7 @@ class Load(Struct, frozen=True, tag=True):
     old: Declarations = Declarations()
     changed: str = ""
     needs_login: bool = False
-    lenders: list[str] = []
+    earlier_sources: list[str] = field(default_factory=list, name="lenders")
     running: Sequence[str] = ()
     legacy: Sequence[str] = ()
     budget: MemoryBudget | None = None
@@ -76,7 +81,7 @@ class Test(Struct, frozen=True, tag=True):
 
 
 class Finish(Struct, frozen=True, tag=True):
-    """Return the `Verdict`."""
+    """Return the `ScanResult`."""
 
 
 Request: TypeAlias = Load | Test | Finish
@@ -86,7 +91,7 @@ class Loaded(Struct, frozen=True):
     """The result of `Load`.
 
     * `features`: by plugin, the feature level that it needs, and what it does that earlier releases cannot.
-    * `needs_newer`: the digests of the `newer` versions and `lenders` whose migrations are used.
+    * `needed_sources`: the digests of the `newer` versions and `earlier_sources` whose migrations are used.
     * `differences`: the `Conversions.differences` of each plugin that is not a legacy version.
     """
 
@@ -94,7 +99,7 @@ class Loaded(Struct, frozen=True):
     scope: Scope
     warnings: list[str]
     features: dict[str, tuple[int, str]]
-    needs_newer: list[str]
+    needed_sources: list[str] = field(name="needs_newer")
     differences: dict[str, list[str]]
 
 
@@ -103,7 +108,7 @@ class Reply(Struct, frozen=True):
 
     error: str = ""
     loaded: Loaded | None = None
-    verdict: Verdict | None = None
+    result: ScanResult | None = field(default=None, name="verdict")
     delivers_again: bool = False
     """Whether `error` is a `DeliversAgain`."""
 
@@ -134,7 +139,7 @@ class Checker:
                 case Test(items):
                     self._scan.test(items)
                     return Reply()
-            return Reply(verdict=self._scan.verdict())
+            return Reply(result=self._scan.result())
         except PluginLoadError as error:
             text = str(error).encode(errors="backslashreplace").decode()
             return Reply(text, delivers_again=isinstance(error, DeliversAgain))
@@ -157,7 +162,7 @@ class Checker:
             scope=self._scan.scope,
             warnings=[*warnings, *speed_warnings(table, stored.speeds)],
             features=needed_features(table),
-            needs_newer=[
+            needed_sources=[
                 Path(folder).name
                 for folder, plugin in newer.items()
                 if table.uses_migrations_of(plugin, rewritten)
@@ -173,7 +178,7 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
     load = cache(lambda folder: load_plugin(Path(folder)))
     spare = PLUGIN_CHECK_MEMORY_BYTES
     if (budget := request.budget) is not None:
-        for folder in request.plugins + request.newer + request.lenders:
+        for folder in request.plugins + request.newer + request.earlier_sources:
             if folder in budget.folders:
                 load(folder)
         for name in budget.libraries:
@@ -184,13 +189,15 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
     ceiling = used + PLUGIN_CHECK_MEMORY_BYTES
     system.set_memory_limit(used + spare)
     try:
-        plugins, newer, lenders = (
-            [*map(load, each)] for each in (request.plugins, request.newer, request.lenders)
+        plugins, newer, earlier_sources = (
+            [*map(load, each)] for each in (request.plugins, request.newer, request.earlier_sources)
         )
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
-        table = assemble(plugins, newer, request.running, legacy=request.legacy, lenders=lenders)
-        return table, {folder: load(folder) for folder in request.newer + request.lenders}
+        table = assemble(
+            plugins, newer, request.running, legacy=request.legacy, earlier_sources=earlier_sources
+        )
+        return table, {folder: load(folder) for folder in request.newer + request.earlier_sources}
     finally:
         system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
 

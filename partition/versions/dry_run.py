@@ -19,7 +19,7 @@ from connserver import system
 from connserver.errors import DeliversAgain, PluginLoadError
 from connserver.limits import PLUGIN_CHECK_S, PLUGIN_TEST_S, PROCESS_START_S
 from connserver.runtime.memory_needs import spare_for_plugins
-from partition.versions.compatibility.scan import Item, Verdict
+from partition.versions.compatibility.scan import Item, ScanResult
 from partition.versions.dry_load import Finish, Load, Loaded, Reply, Request, Test, read_frame, write_frame
 from partition.versions.staging import StagedPlugin, with_source_paths
 
@@ -62,15 +62,15 @@ class DryRun:
                 raise
             raise type(error)(f"{error}; {spare_for_plugins(request.budget.spare)}") from None
 
-    def scan(self, batches: Iterable[list[Item]]) -> Verdict:
+    def scan(self, batches: Iterable[list[Item]]) -> ScanResult:
         """Test all items of the scope, however long that takes."""
         problem = f"a migration has made no progress for {PLUGIN_TEST_S} s"
         remedy = "look for an endless loop in it"
         for batch in batches:
             self._ask(Test(batch), PLUGIN_TEST_S, problem, remedy)
-        verdict = self._ask(Finish(), PLUGIN_TEST_S, problem, remedy).verdict
-        assert verdict is not None
-        return verdict
+        result = self._ask(Finish(), PLUGIN_TEST_S, problem, remedy).result
+        assert result is not None
+        return result
 
     def _ask(self, request: Request, timeout_s: float, if_late: str, remedy: str) -> Reply:
         try:

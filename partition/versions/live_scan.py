@@ -20,7 +20,7 @@ from connserver.plugin.impacts import MAX_AFFECTED, Impact, totals
 from connserver.plugin.reset_fields import distinct
 from partition.declared.plugin_table import PluginTable
 from partition.versions.compatibility.findings import with_names
-from partition.versions.compatibility.scan import Item, Scan, Scope, Verdict
+from partition.versions.compatibility.scan import Item, Scan, ScanResult, Scope
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.planning import PlannedChange
 
@@ -70,13 +70,13 @@ class LiveScan:
         self._tested += len(batch)
         return batch
 
-    async def named(self, verdict: Verdict) -> Verdict:
-        """Put players' names into a verdict."""
+    async def named(self, result: ScanResult) -> ScanResult:
+        """Put players' names into a result."""
         impacts = []
-        for impact in verdict.impacts:
+        for impact in result.impacts:
             impacts.append(with_names(impact, [self.values.store]))
             await asyncio.sleep(0)
-        return replace(verdict, impacts=impacts)
+        return replace(result, impacts=impacts)
 
     async def catch_up(self, plan: PlannedChange, table: PluginTable, *, is_last: bool) -> None:
         """Test what has been written since the dry run. Nothing is written between that and the return."""
@@ -111,25 +111,25 @@ class LiveScan:
         if self._scan is None:
             return plan
         self._scan.test(items)
-        early, late = plan.verdict, self._scan.findings()
+        early, late = plan.result, self._scan.findings()
         known = {(each.text, each.noun): each for each in early.impacts}
         added = [
             _uncounted(with_names(each, [self.values.store]), known.get((each.text, each.noun)))
             for each in late.impacts
         ]
-        verdict = replace(
+        result = replace(
             early, impacts=totals(early.impacts + added), resets=distinct(early.resets + late.resets)
         )
-        refused = [str(each) for each in verdict.impacts if each.harms and each.text not in accepted]
+        refused = [str(each) for each in result.impacts if each.harms and each.text not in accepted]
         refused += [
-            f"{each.text}." for each in verdict.resets if not (each.is_removed or each.key in accepted)
+            f"{each.text}." for each in result.resets if not (each.is_removed or each.key in accepted)
         ]
         if refused and ALL_HARM not in accepted:
             raise PluginLoadError(
                 "the game has written values since the check that the change would harm; correct that, or "
                 f"repeat it with --allow-harm. {' '.join(refused)}"
             )
-        return replace(plan, verdict=verdict)
+        return replace(plan, result=result)
 
 
 def _uncounted(late: Impact, early: Impact | None) -> Impact:

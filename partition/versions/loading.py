@@ -172,22 +172,24 @@ class PluginLoader:
             for plugin in plugin_set.plugins
         ]
 
-    def staged_lenders(self, plugin_set: PluginSet, code: Mapping[str, bytes]) -> list[StagedPlugin]:
-        """Like `staged`, for the `lenders` of all plugins."""
-        return [self._copy(plugin, each, code) for plugin in plugin_set.plugins for each in plugin.lenders]
+    def staged_earlier_sources(self, plugin_set: PluginSet, code: Mapping[str, bytes]) -> list[StagedPlugin]:
+        """Like `staged`, for the `earlier_sources` of all plugins."""
+        return [
+            self._copy(plugin, each, code) for plugin in plugin_set.plugins for each in plugin.earlier_sources
+        ]
 
-    def without_unloadable_lenders(
+    def without_unloadable_sources(
         self, plugin_set: PluginSet, code: Mapping[str, bytes], names: Collection[str] | None = None
     ) -> PluginSet:
         """Return the set in which these plugins, or all, take migrations only from versions that load."""
         digests = plugin_set.digests
         for plugin in (each for each in plugin_set.plugins if names is None or each.name in names):
-            for version in filter(None, (plugin.newer, *plugin.lenders)):
+            for version in plugin.migration_sources:
                 try:
-                    self._lender(self._copy(plugin, version, code))
+                    self._migration_source(self._copy(plugin, version, code))
                 except PluginLoadError:
                     digests.discard(version.digest)
-        return plugin_set.keeping_newer(digests)
+        return plugin_set.keeping_sources(digests)
 
     def _copy(self, plugin: AttachedPlugin, version: Version, code: Mapping[str, bytes]) -> StagedPlugin:
         if self.is_blocked(version):
@@ -219,8 +221,8 @@ class PluginLoader:
         check_needs(copy.manifest for copy, _ in copies)
         chosen = [self._load(copy) for copy, _ in copies]
         plugins = [each.plugin for each in chosen]
-        newer = [self._lender(copy) for _, copy in copies if copy]
-        lenders = [*map(self._lender, self.staged_lenders(plugin_set, code))]
+        newer = [self._migration_source(copy) for _, copy in copies if copy]
+        earlier_sources = [*map(self._migration_source, self.staged_earlier_sources(plugin_set, code))]
         packages, names = packages_of(plugins), [plugin.name for plugin in plugins]
         try:
             with preferring(packages):
@@ -229,7 +231,7 @@ class PluginLoader:
                     newer,
                     names if running else (),
                     legacy=plugin_set.legacy_names,
-                    lenders=lenders,
+                    earlier_sources=earlier_sources,
                 )
                 if plugin_set.legacy is None and self._is_legacy(table):
                     table = assemble(plugins, newer, names, legacy=names)
@@ -255,7 +257,7 @@ class PluginLoader:
         # 0.6.0 would have stored the retentions. They also identify a backup, which has no feature level.
         return level < FeatureLevel.RETRIES or bool(retentions_of(table))
 
-    def _lender(self, copy: StagedPlugin) -> Plugin:
+    def _migration_source(self, copy: StagedPlugin) -> Plugin:
         """Import a version for its migrations, which do not depend on the state of its globals."""
         return (self._plugins.get(copy.digest) or self._load(copy)).plugin
 

@@ -17,7 +17,7 @@ from connserver.protocol.records import convert
 from partition.declared.plugin_table import PluginTable
 from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions.compatibility.declarations import Declarations
-from partition.versions.compatibility.scan import Verdict
+from partition.versions.compatibility.scan import ScanResult
 from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.dry_load import Loaded
 from partition.versions.impact.assess import assess
@@ -74,33 +74,33 @@ class PlannedChange(Struct, frozen=True):
     name: str
     old: Declarations = Declarations()
     tests_values: bool = False
-    verdict: Verdict = Verdict()
+    result: ScanResult = ScanResult()
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
     is_rollback: bool = False
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
-        before, after, verdict = self.before.find(self.name), self.plugin_set.find(self.name), self.verdict
+        before, after, result = self.before.find(self.name), self.plugin_set.find(self.name), self.result
         return PluginPlan(
             name=self.name,
             revision=self.before.revision,
             was=before.chosen.version if before else "",
             now=after.chosen.version if after else "",
             digest=after.chosen.digest if after else "",
-            invisible=[convert(field.row(), InvisibleFieldRow) for field in verdict.invisible],
-            impacts=[ImpactRow(**asdict(impact)) for impact in (*verdict.impacts, *verdict.dropped)],
+            invisible=[convert(field.row(), InvisibleFieldRow) for field in result.invisible],
+            impacts=[ImpactRow(**asdict(impact)) for impact in (*result.impacts, *result.dropped)],
             shorter_kept_s=list(self.shorter_kept_s),
-            warnings=verdict.warnings,
-            resets=[ResetFieldRow(**asdict(reset)) for reset in verdict.resets],
+            warnings=result.warnings,
+            resets=[ResetFieldRow(**asdict(reset)) for reset in result.resets],
             tests_values=self.tests_values,
-            client_breaks=verdict.client_breaks,
-            canary_impacts=[ImpactRow(**asdict(impact)) for impact in verdict.canary_impacts],
-            needs_announcement=verdict.has_new_migrations,
-            raises_schema=verdict.raises_schema,
+            client_breaks=result.client_breaks,
+            canary_impacts=[ImpactRow(**asdict(impact)) for impact in result.canary_impacts],
+            needs_announcement=result.has_new_migrations,
+            raises_schema=result.raises_schema,
         )
 
     def checked(
-        self, loaded: Loaded, verdict: Verdict, running: PluginTable, group: PlanInput
+        self, loaded: Loaded, result: ScanResult, running: PluginTable, group: PlanInput
     ) -> PlannedChange:
         """Add the results of the dry run, and count what else the change affects. Blocks."""
         kept_s = {kind: room.declared.kept_s for kind, room in running.rooms.items()}
@@ -110,17 +110,19 @@ class PlannedChange(Struct, frozen=True):
             if new < kept_s.get(kind, 0)
         ]
         # A version may have been rolled back because importing it crashes workers.
-        after = replace(self.plugin_set.keeping_newer(loaded.needs_newer), declarations=verdict.declarations)
-        verdict = replace(
-            verdict,
-            impacts=verdict.impacts + assess(running, loaded.outline, group.stored, group.snapshot),
-            warnings=verdict.warnings + _still_imported(after),
+        after = replace(
+            self.plugin_set.keeping_sources(loaded.needed_sources), declarations=result.declarations
+        )
+        result = replace(
+            result,
+            impacts=result.impacts + assess(running, loaded.outline, group.stored, group.snapshot),
+            warnings=result.warnings + _still_imported(after),
         )
         return replace(
             self,
             plugin_set=after,
             tests_values=bool(loaded.scope.kinds),
-            verdict=verdict,
+            result=result,
             shorter_kept_s=tuple(shorter),
         )
 
@@ -130,5 +132,5 @@ def _still_imported(plugin_set: PluginSet) -> list[str]:
         f"plugin {plugin.name}: workers still import version {version.version} for its migrations back, "
         "until a later reload finds that no value can need them"
         for plugin in plugin_set.plugins
-        for version in filter(None, (plugin.newer, *plugin.lenders))
+        for version in plugin.migration_sources
     ]

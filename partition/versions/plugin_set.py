@@ -45,8 +45,10 @@ class Version(Struct, frozen=True):
 class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
-    `newer` is the version that was last rolled back, or announced by other groups, for as long as values may
-    need its migrations. `lenders` are earlier such versions.
+    A *migration source* is a version that does not run, but is imported so that values which it has written
+    can be migrated back. It was rolled back, or other groups have switched to it and announced that. `newer`
+    is the latest source, and `earlier_sources` has the others, oldest first.
+
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -55,23 +57,33 @@ class AttachedPlugin(Struct, frozen=True):
     timeout_ms: int
     previous: Version | None = None
     newer: Version | None = None
-    lenders: tuple[Version, ...] = ()
+    earlier_sources: tuple[Version, ...] = ()
 
     @property
     def versions(self) -> tuple[Version, ...]:
         """The versions whose code is stored."""
-        versions = (self.chosen, self.previous, self.newer, *self.lenders)
+        versions = (self.chosen, self.previous, self.newer, *self.earlier_sources)
         return tuple(version for version in versions if version is not None)
 
+    @property
+    def migration_sources(self) -> tuple[Version, ...]:
+        """`newer`, if there is one, and the `earlier_sources`."""
+        if self.newer is None:
+            return self.earlier_sources
+        return self.newer, *self.earlier_sources
+
     def fields(self) -> Fields:
-        """The stored form."""
-        return {
+        """The stored form. In it, `newer` is "lender" and `earlier_sources` is "lenders"."""
+        fields: Fields = {
             "name": self.name,
             "timeout_ms": self.timeout_ms,
             "chosen": self.chosen.fields(),
             "previous": self.previous.fields() if self.previous else None,
-            "lender": self.newer.fields() if self.newer else None,  # the stored name of `newer`
-        } | ({"lenders": [each.fields() for each in self.lenders]} if self.lenders else {})
+            "lender": self.newer.fields() if self.newer else None,
+        }
+        if self.earlier_sources:
+            fields["lenders"] = [each.fields() for each in self.earlier_sources]
+        return fields
 
 
 class PluginSet(Struct, frozen=True):
@@ -155,30 +167,32 @@ class PluginSet(Struct, frozen=True):
         return self._replaced(replace(plugin, chosen=plugin.previous, previous=plugin.chosen)).reverting(name)
 
     def reverting(self, name: str, version: Version | None = None) -> PluginSet:
-        """Return the same revision, in which this version, or else the previous one, lends its migrations.
+        """Return the same revision, in which this version, or else the previous one, becomes `newer`.
 
-        It takes precedence over the earlier lenders, because it may use their schema numbers again.
+        It takes precedence over the earlier sources, because it may use their schema numbers again.
         """
         plugin = self._attached(name)
         newer = version or plugin.previous
         if newer is None or newer.digest == plugin.chosen.digest:
             return self
-        earlier = filter(None, (*plugin.lenders, plugin.newer))
-        lenders = tuple(each for each in earlier if each.digest not in (newer.digest, plugin.chosen.digest))
-        changed = self._replaced(replace(plugin, newer=newer, lenders=lenders))
+        earlier = filter(None, (*plugin.earlier_sources, plugin.newer))
+        earlier_sources = tuple(
+            each for each in earlier if each.digest not in (newer.digest, plugin.chosen.digest)
+        )
+        changed = self._replaced(replace(plugin, newer=newer, earlier_sources=earlier_sources))
         return replace(changed, revision=self.revision)
 
-    def without_newer(self, name: str) -> PluginSet:
-        """Return the set without the down migrations of the version that a plugin was rolled back from."""
-        return self._replaced(replace(self._attached(name), newer=None, lenders=()))
+    def without_sources(self, name: str) -> PluginSet:
+        """Return the set in which a plugin has no migration sources."""
+        return self._replaced(replace(self._attached(name), newer=None, earlier_sources=()))
 
-    def keeping_newer(self, digests: Container[str]) -> PluginSet:
+    def keeping_sources(self, digests: Container[str]) -> PluginSet:
         """Return the same revision, in which only these versions are still imported for their migrations."""
         plugins = (
             replace(
                 plugin,
                 newer=plugin.newer if plugin.newer and plugin.newer.digest in digests else None,
-                lenders=tuple(each for each in plugin.lenders if each.digest in digests),
+                earlier_sources=tuple(each for each in plugin.earlier_sources if each.digest in digests),
             )
             for plugin in self.plugins
         )
@@ -239,7 +253,7 @@ def _attached_plugin(fields: Mapping[str, Any]) -> AttachedPlugin:
         timeout_ms=fields["timeout_ms"],
         previous=_version(fields["previous"]),
         newer=_version(fields["lender"]),
-        lenders=tuple(filter(None, map(_version, fields.get("lenders", ())))),
+        earlier_sources=tuple(filter(None, map(_version, fields.get("lenders", ())))),
     )
 
 

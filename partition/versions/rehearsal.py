@@ -42,14 +42,14 @@ class Findings(Struct, kw_only=True):
 
     * `stored_loads`: the plugins in the cluster's state can be imported.
     * `level`: the feature level that the new plugins need.
-    * `lacks_lender`: a version whose migrations they may need cannot be imported.
+    * `lacks_migration_source`: a version whose migrations they may need cannot be imported.
     * `refusal`: why they cannot run on the game data, whatever the operator allows.
     * `start_refusal`: why workers would not load them as their last resort.
     """
 
     stored_loads: bool = True
     level: int = 0
-    lacks_lender: bool = False
+    lacks_migration_source: bool = False
     refusal: str = ""
     start_refusal: str = ""
     impacts: list[Impact] = []
@@ -94,7 +94,7 @@ class Rehearser:
 
     def _run_probe(self, probe: Probe, stored: PluginSet) -> None:
         copies = [copy for pair in self._loader.staged(stored, self._code) for copy in pair if copy]
-        copies += self._loader.staged_lenders(stored, self._code)
+        copies += self._loader.staged_earlier_sources(stored, self._code)
         if (folders := tuple(copy.manifest.folder for copy in copies)) not in self._probed:
             self._probed.add(folders)
             self.findings.stored_loads &= probe(folders)
@@ -110,13 +110,13 @@ class Rehearser:
             is_deployed = plugin.name in configured or Path(plugin.chosen.folder).is_relative_to(self._game)
             if is_deployed and plugin.name not in folders:
                 kept = kept.detached(plugin.name)
-        findings.lacks_lender |= loader.without_unloadable_lenders(kept, code) != kept
+        findings.lacks_migration_source |= loader.without_unloadable_sources(kept, code) != kept
         wanted = with_folders(self._with_attached(kept, folders), folders, loader, code, old)
         table = loader.load(wanted, code).table
         if wanted == kept:
             return
         findings.level = max([findings.level, *(level for level, _ in needed_features(table).values())])
-        findings.lacks_lender |= not findings.stored_loads and lacks_migrations(old, table)
+        findings.lacks_migration_source |= not findings.stored_loads and lacks_migrations(old, table)
         load = BulkLoad()
         for _ in snapshot.read_into(load):
             pass
@@ -124,9 +124,9 @@ class Rehearser:
         # `deploy` makes a rollback of a return to the previous version.
         known = {each.digest for plugin in kept.plugins for each in (plugin.chosen, plugin.previous) if each}
         is_rollback = all(plugin.chosen.digest in known for plugin in wanted.plugins)
-        verdict = check_offline(store, stored, running, old, table, is_rollback=is_rollback)
-        findings.impacts += verdict.impacts
-        findings.resets += verdict.resets
+        result = check_offline(store, stored, running, old, table, is_rollback=is_rollback)
+        findings.impacts += result.impacts
+        findings.resets += result.resets
         if not findings.stored_loads:
             self._check_start(kept, store)
 

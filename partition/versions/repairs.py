@@ -19,7 +19,7 @@ from partition.objects.store import Store
 from partition.versions.compatibility.declarations import Declarations
 from partition.versions.compatibility.findings import with_names
 from partition.versions.compatibility.fixed_options import refuse_changed_options
-from partition.versions.compatibility.scan import Scan, Verdict
+from partition.versions.compatibility.scan import Scan, ScanResult
 from partition.versions.compatibility.stored_data import stored_data
 from partition.versions.compatibility.values import GroupValues
 from partition.versions.dry_load import lacks_migrations
@@ -42,12 +42,12 @@ def with_folders(
 ) -> PluginSet:
     """Return the set with the versions in these folders, which are added to `code`. Raises PluginLoadError.
 
-    As in a reload, the replaced versions lend their migrations back, but only if they can be imported.
+    As in a reload, the replaced versions become migration sources, but only if they can be imported.
     """
     changed = []
     for plugin in (each for each in plugin_set.plugins if each.name in folders):
-        if any(each and loader.is_blocked(each) for each in (plugin.newer, *plugin.lenders)):
-            plugin_set = plugin_set.without_newer(plugin.name)
+        if any(map(loader.is_blocked, plugin.migration_sources)):
+            plugin_set = plugin_set.without_sources(plugin.name)
         try:
             package = pack(folders[plugin.name])
             copy = loader.stage(package.data, str(folders[plugin.name]))
@@ -58,11 +58,11 @@ def with_folders(
             plugin_set = plugin_set.reloaded(plugin.name, version)
             code[package.digest] = package.data
             changed.append(plugin.name)
-    plugin_set = loader.without_unloadable_lenders(plugin_set, code, changed)
+    plugin_set = loader.without_unloadable_sources(plugin_set, code, changed)
     if lacks_migrations(old, loader.load(plugin_set, code).table):
         for name in changed:
             plugin_set = plugin_set.reverting(name)
-    return loader.without_unloadable_lenders(plugin_set, code, changed)
+    return loader.without_unloadable_sources(plugin_set, code, changed)
 
 
 def check_offline(
@@ -73,7 +73,7 @@ def check_offline(
     new: PluginTable,
     *,
     is_rollback: bool = False,
-) -> Verdict:
+) -> ScanResult:
     """Make the check of a reload for all plugins at once, on a copy of a group. Raises PluginLoadError.
 
     `running` is empty if the `stored` plugins cannot be loaded.
@@ -84,10 +84,10 @@ def check_offline(
     scan = Scan(old, new, data.counts, is_rollback=is_rollback)
     with closing(GroupValues(store, running)) as values:
         scan.test(values.all(scan.scope))
-    verdict = scan.verdict()
-    impacts = [*(with_names(impact, [store]) for impact in verdict.impacts), *verdict.dropped]
+    result = scan.result()
+    impacts = [*(with_names(impact, [store]) for impact in result.impacts), *result.dropped]
     impacts += assess(running, outline_of(new, data.entities), data, store.snapshot())
-    return replace(verdict, impacts=impacts)
+    return replace(result, impacts=impacts)
 
 
 def refuse_unattended(repaired: PluginSet, table: PluginTable, store: Store) -> None:
@@ -107,10 +107,10 @@ def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> Plu
     scan = Scan(Declarations.unpack(repaired.declarations), table, store.counts())
     with closing(GroupValues(store, PluginTable())) as values:
         scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))
-    verdict, is_partial = scan.verdict(), time.monotonic() >= deadline
-    for impact in verdict.impacts:
+    result, is_partial = scan.result(), time.monotonic() >= deadline
+    for impact in result.impacts:
         if impact.harms:
             log.error(
                 "plugins.harmful", reason=str(replace(with_names(impact, [store]), is_partial=is_partial))
             )
-    return replace(repaired, declarations=b"" if is_partial else verdict.declarations)
+    return replace(repaired, declarations=b"" if is_partial else result.declarations)

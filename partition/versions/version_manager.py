@@ -331,14 +331,14 @@ class VersionManager:
                         f"{feature}, which the previous release cannot do; "
                         "run `cs-cluster upgrade --finish` first"
                     )
-                verdict = run.scan(read(loaded.scope))
+                result = run.scan(read(loaded.scope))
             warnings = [
                 *(with_source_paths(text, copies) for text in loaded.warnings),
-                *verdict.warnings,
+                *result.warnings,
                 *running.legacy_notes(loaded.differences),
                 *self._loader.library_warnings(copies),
             ]
-            return plan.checked(loaded, replace(verdict, warnings=warnings), running.table, group)
+            return plan.checked(loaded, replace(result, warnings=warnings), running.table, group)
 
     def _load_request(
         self,
@@ -352,7 +352,10 @@ class VersionManager:
         return Load(
             plugins=[str(copy.manifest.folder) for copy, _ in copies],
             newer=[str(newer.manifest.folder) for _, newer in copies if newer is not None],
-            lenders=[str(each.manifest.folder) for each in loader.staged_lenders(plan.plugin_set, plan.code)],
+            earlier_sources=[
+                str(each.manifest.folder)
+                for each in loader.staged_earlier_sources(plan.plugin_set, plan.code)
+            ],
             stored=stored,
             old=plan.old,
             changed=plan.name,
@@ -417,7 +420,7 @@ class VersionManager:
 
         Returns the result of the operator's command.
         """
-        routes = new.table.https.items()
+        routes = new.table.http_routes.items()
         result = PluginChanged(
             **asdict(plan.describe()),
             way_back=missing_migration(self.current.table, new.table, plan.name),

@@ -17,7 +17,7 @@ from connserver.protocol.ids import named_id, parse_oid
 from partition.archive.in_flight import users_in_transactions
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.messages.operations import Address, Loan, WriteBack
-from partition.sql_views.in_flight import overlaid_images
+from tests.support.overlays import overlaid_images
 from tests.support.undo import moment, operated
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import (

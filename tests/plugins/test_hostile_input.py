@@ -302,7 +302,7 @@ def attack_logins(attack: Attack) -> None:
 def attack_routes(attack: Attack) -> None:
     """Send each HTTP route odd headers, queries and bodies, signed and not."""
     stage = attack.stage
-    for method, path in stage.cluster.plugins.https:
+    for method, path in stage.cluster.plugins.http_routes:
 
         def send(
             body: bytes, query: str = "", route: tuple[str, str] = (method, path), **headers: str

@@ -187,10 +187,10 @@ class HttpRequests:
         """Return the route, None for a method call, or a response. Raises ClientError for an unknown path."""
         if http_call.call:
             return None
-        https, path = self._core.plugins.https, path_of(http_call.target)
-        route = https.get((http_call.method, path))
+        routes, path = self._core.plugins.http_routes, path_of(http_call.target)
+        route = routes.get((http_call.method, path))
         if route is None:
-            others = ", ".join(sorted(method for method, other in https if other == path))
+            others = ", ".join(sorted(method for method, other in routes if other == path))
             if not others:
                 raise ClientError("unknown_method", f"no plugin handles {path}")
             reason = f"{path} accepts only {others}\n"
@@ -207,14 +207,14 @@ class HttpRequests:
         elif KEY_HEADER in http_call.headers:
             selection = {"header": http_call.headers[KEY_HEADER]}
         if "key" in selection:
-            is_recorded = route is not None and not route.is_users and core.ledger.is_enabled
+            is_recorded = route is not None and not route.runs_on_user and core.ledger.is_enabled
             key = Key(f"key {selection['key']}", IN_LEDGER_S if is_recorded else PLUGIN_KEY_RETENTION_S)
         elif "header" in selection:
             key = Key(f"header {selection['header']}", HEADER_KEY_RETENTION_S, _content_of(http_call))
         else:
             origin = (source[0], http_call.number) if http_call.number else source
             key = Key(f"from {origin}", UNKEYED_RETENTION_S)
-        if route is None or route.is_users:
+        if route is None or route.runs_on_user:
             if (login := http_call.identity()) is None:
                 reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
                 raise ClientError("unauthorized", reason)
@@ -250,7 +250,7 @@ class HttpRequests:
         self, http_call: HttpCall, route: HttpRoute | None, target: Target
     ) -> tuple[Caller, Message]:
         """The sender and its claims. ClientError if it may not make the request, or see its stored answer."""
-        if route is not None and not route.is_users:
+        if route is not None and not route.runs_on_user:
             return WEBHOOK_CALLER, {}
         login = http_call.identity()
         assert login is not None, "a user's request has no target without a token"
@@ -297,7 +297,7 @@ def refusal(error: ClientError) -> bytes:
 
 def _may_deliver(route: HttpRoute, sent: TrackedRequest) -> bool:
     """Whether a request is a webhook that may deliver goods. A GET without `key` is only a lookup."""
-    return not route.is_users and bool(route.run.payment or sent.method != "GET")
+    return not route.runs_on_user and bool(route.run.payment or sent.method != "GET")
 
 
 def _slot(http_call: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> Slot:

@@ -85,9 +85,9 @@ class WebhookReplays:
 
     def _route_of(self, entry: Entry, webhook: Webhook) -> HttpRoute:
         """Find the route by its path, or else by the scope that it has kept when it was moved."""
-        routes = self._core.plugins.https
+        routes = self._core.plugins.http_routes
         for route in (routes.get((webhook.method, entry.source)), *routes.values()):
-            if route and route.run.payment and not route.is_users and route.key_scope == webhook.scope:
+            if route and route.run.payment and not route.runs_on_user and route.key_scope == webhook.scope:
                 return route
         raise ClientError(
             "unknown_method", f"no route with a `key` has the scope {webhook.scope}; add it, and retry"

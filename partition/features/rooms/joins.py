@@ -81,7 +81,7 @@ class Joins:
         if outcome.error is None and join.question is not None:
             outcome.error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
         is_member = room is not None and _is_member(room, join)
-        watches = not is_member and kind.is_watched(join.fields)
+        watches = not is_member and kind.is_spectator_join(join.fields)
         if outcome.error is None and not is_member:
             admit = self._admit_spectator if watches else self._admit
             if (decision := admit(room, kind, join, secret)) is None:
@@ -181,7 +181,7 @@ class Joins:
     def _makes_way(self, room: Room, kind: RoomKind, join: Join) -> bool:
         """Clear the failed work that is in the way of a join. Returns whether the room may now end."""
         has_recovered = join.user not in room.users and self._members.hooks.retry_now(room, join.user)
-        is_wanted = join.create and not (join.search or kind.is_watched(join.fields))
+        is_wanted = join.create and not (join.search or kind.is_spectator_join(join.fields))
         if not (self._members.is_over(room) and is_wanted and self._refusal(room, kind, join)):
             return False
         is_freed = self._members.hooks.free_name(room)

@@ -98,13 +98,13 @@ class Memberships:
                 f"{room} belongs to a world, which clients must join themselves, by the world's name",
             )
         kind = self._outcomes.plugins.room_kind(room)
-        fields = kind.said(fields)
+        fields = kind.without_default_watch(fields)
         is_search = kind.declared.max_members is not None and ":" not in room
-        if is_search and kind.is_watched(fields):
+        if is_search and kind.is_spectator_join(fields):
             raise ClientError(
                 "bad_argument", f"room.join: `watch` needs the name of a room, as in {room}:k3f9"
             )
-        if kind.declared.max_members is not None and not kind.is_watched(fields):
+        if kind.declared.max_members is not None and not kind.is_spectator_join(fields):
             self._limit_matches(session, room, kind)
         join = Join(
             room=room,

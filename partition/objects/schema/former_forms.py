@@ -1,6 +1,6 @@
 """Resolves the type migrations of a plugin: which current member each stored name or value stands for.
 
-A version applies its own migrations forwards. It applies those that a newer version *lends* it backwards,
+A version applies its own migrations forwards. It applies those of a newer version backwards,
 after a rollback and while other groups already run that version.
 
 Invariant: a name or value that a type declares always stands for itself, so a migration never changes a value
@@ -30,7 +30,7 @@ class Step(Struct, frozen=True):
     new: str
     convert: Convert | None = None
     is_one_way: bool = False
-    lent: TypeMigration | None = None
+    undone: TypeMigration | None = None
     back: Convert | None = None
 
 
@@ -39,12 +39,12 @@ class FormerForms:
 
     def __init__(self) -> None:
         self.own: defaultdict[str, list[TypeMigration]] = defaultdict(list)
-        self.lent: defaultdict[str, list[tuple[TypeMigration, Mapping[str, Type]]]] = defaultdict(list)
+        self.undone: defaultdict[str, list[tuple[TypeMigration, Mapping[str, Type]]]] = defaultdict(list)
         """Each with the types that its converted members have in the newer version."""
         self.used: set[TypeMigration] = set()
-        """The lent migrations that have applied to any of the types that were resolved."""
+        """The undone migrations that have applied to any of the types that were resolved."""
         self.restores_names = False
-        """Whether one of them declares a member that a lent migration drops or merges."""
+        """Whether one of them declares a member that an undone migration drops or merges."""
         self.conversions: dict[tuple[str, str], Convert] = {}
         """The latest function that converts a member in place, by the names of its record and itself."""
 
@@ -62,27 +62,27 @@ class FormerForms:
                     name = step.new
             if route and (name in declared or not name):
                 routes[start] = route
-                self.used.update(step.lent for step in route if step.lent)
-                if convert := route[0 if route[0].lent else -1].convert:
+                self.used.update(step.undone for step in route if step.undone)
+                if convert := route[0 if route[0].undone else -1].convert:
                     self.conversions[record.name, start] = convert
         return routes
 
     def _steps_back(self, record: Record, own: list[Step]) -> Iterator[Step]:
         types = {member.name: member.type for member in record.members}
         shared = {(step.old, step.new) for step in own}
-        for migration, newer_types in reversed(_of_record(self.lent, record)):
+        for migration, newer_types in reversed(_of_record(self.undone, record)):
             for step in reversed(_steps(migration)):
                 if step.old == step.new:
                     applies = step.old not in types or types[step.old] != newer_types.get(step.old)
                 else:
                     applies = bool(step.new) and (step.old, step.new) not in shared
                 if applies and (step.back or not step.convert):
-                    yield Step(step.new, step.old, step.back, lent=migration, back=step.convert)
+                    yield Step(step.new, step.old, step.back, undone=migration, back=step.convert)
 
     def restored(self, record: Record) -> dict[str, Any]:
         """Return the values of the members that a newer version has dropped."""
         values = {}
-        for migration, _ in _of_record(self.lent, record):
+        for migration, _ in _of_record(self.undone, record):
             for member in (each for each in record.members if each.name in migration.dropped):
                 fallback, self.restores_names = migration.dropped[member.name], True
                 if (value := member.default if fallback is NO_DEFAULT else fallback) is not NO_DEFAULT:
@@ -93,9 +93,9 @@ class FormerForms:
     def members(self, cls: type[Enum]) -> dict[Any, str]:
         """Return the current name for each former name or value of an enum, or "" if it was dropped."""
         former = _former_members(cls, self.own.get(cls.__name__, []))
-        lent = [migration for migration, _ in self.lent.get(cls.__name__, ())]
-        for newer in dict.fromkeys(each.target for each in lent if isinstance(each.target, type(Enum))):
-            declared = [each for each in lent if each.target is newer]
+        undone = [migration for migration, _ in self.undone.get(cls.__name__, ())]
+        for newer in dict.fromkeys(each.target for each in undone if isinstance(each.target, type(Enum))):
+            declared = [each for each in undone if each.target is newer]
             successors = _former_members(newer, declared)
             current = stored_values(cls)
             for value, name in current.items():

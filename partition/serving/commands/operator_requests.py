@@ -213,7 +213,7 @@ def _game_transients(kind: Kind) -> list[str]:
 
 def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects.DeclaredKinds:
     table = group.plugins
-    routes = (route.run for route in table.https.values())
+    routes = (route.run for route in table.http_routes.values())
     masking = Masking.of(table.kinds)
     details = objects.KindDetails(
         user=table.kinds.user,

@@ -8,5 +8,5 @@
 `stored_data` adds the checks of options: `fixed_options`, `kept_speeds`, and `ledgers` and `key_scopes`,
 which keep payments from repeating. `retentions` lists the options that `partition.versions.impact` judges.
 
-Workers and `TestWorld` both take these steps, so every way of changing plugins reaches the same verdict.
+Workers and `TestWorld` both take these steps, so every way of changing plugins reaches the same result.
 """

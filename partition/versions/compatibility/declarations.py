@@ -340,7 +340,7 @@ class _Describer:
     def _routed(self, slot: Slot, route: list[Step]) -> Slot:
         functions = [step.convert for step in route if step.convert]
         names = tuple(each.__name__ if is_built_in(each) else GAME_CODE for each in functions)
-        names += ("backwards",) if any(step.convert and step.lent for step in route) else ()
+        names += ("backwards",) if any(step.convert and step.undone for step in route) else ()
         return replace(slot, conversions=names, is_one_way=route[-1].is_one_way)
 
     def _slot(self, member: Member) -> Slot:

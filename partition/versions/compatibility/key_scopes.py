@@ -21,7 +21,7 @@ def key_scopes_in_use(store: Store, remembered: FixedOptions) -> list[str]:
 def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: FixedOptions) -> None:
     """Raise PluginLoadError if a scope appears that was not declared, and another is or has been dropped."""
     dropped, ledgers = set(in_use) - _key_scopes(new), remembered_ledgers(remembered)
-    for route in new.https.values():
+    for route in new.http_routes.values():
         # Two routes are unrelated once either was accepted after the other, so a rollback can swap them.
         later = {scope for scope, ledger in ledgers.items() if route.key_scope in ledger.peers}
         abandoned = sorted(dropped - later - ledgers.get(route.key_scope, Ledger()).peers)
@@ -35,4 +35,4 @@ def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: F
 
 
 def _key_scopes(plugins: PluginTable) -> set[str]:
-    return {route.key_scope for route in plugins.https.values() if route.run.payment}
+    return {route.key_scope for route in plugins.http_routes.values() if route.run.payment}

@@ -42,7 +42,7 @@ class Ledger(Struct):
 
 def updated_ledgers(before: Mapping[str, Ledger], plugins: PluginTable) -> dict[str, Ledger]:
     """Return the ledgers, by kind or scope, once these plugins run."""
-    routes = [route for route in plugins.https.values() if route.run.payment]
+    routes = [route for route in plugins.http_routes.values() if route.run.payment]
     ledgers = {route.key_scope: Ledger() for route in routes}
     if any(route.key_scope not in before and not route.declares_scope for route in routes):
         # `refuse_moved_routes` has let it pass, so the dropped routes have left no keys.

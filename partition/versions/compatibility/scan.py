@@ -54,7 +54,7 @@ class Scope(Struct, frozen=True):
         return schemas is None or schema in schemas
 
 
-class Verdict(Struct, frozen=True):
+class ScanResult(Struct, frozen=True):
     """The result of a scan. `declarations` is what the group remembers if it makes the change."""
 
     impacts: list[Impact] = []
@@ -239,14 +239,14 @@ class Scan:
         elif kind is not None and kind.name in self._kinds:
             self._kinds[kind.name].test(image, item.live, item.current)
 
-    def findings(self) -> Verdict:
-        """Return what the tested values have shown so far, without the rest of the verdict."""
-        return Verdict(
+    def findings(self) -> ScanResult:
+        """Return what the tested values have shown so far, without the rest of the result."""
+        return ScanResult(
             impacts=totals([*self._findings.impacts(), *self._displaced_users()]),
             resets=distinct(reset for scan in self._kinds.values() for reset in scan.resets.values()),
         )
 
-    def verdict(self) -> Verdict:
+    def result(self) -> ScanResult:
         """Return the result, once all items of the scope have been tested."""
         invisible = [field for scan in self._kinds.values() for field in scan.invisible_fields()]
         for name, declared in self._removed_kinds().items():

@@ -86,7 +86,7 @@ class Outline(Struct, frozen=True):
 
 def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
     """Describe these plugins. With `samples`, it runs their map generators."""
-    routes = [route for route in table.https.values() if route.run.payment]
+    routes = [route for route in table.http_routes.values() if route.run.payment]
     return Outline(
         retentions=retentions_of(table),
         worlds={name: outline_world(world) for name, world in table.worlds.items()},

@@ -13,11 +13,11 @@ from connserver.protocol.model import pack
 from partition.archive.in_flight import KINDS as IN_FLIGHT_KINDS
 from partition.loading.loader import load_plugins
 from partition.objects.tracking.edits import unpack
-from partition.sql_views import in_flight
 from partition.testing.faults import HandlerFaults
 from tests.failures.bank_history import KINDS, TOTAL, USERS, History, write_game
 from tests.failures.border_crowd import Carrier
 from tests.simulation.bank.groups import MAX_GROUPS, STEP_S, Cluster
+from tests.support.overlays import overlaid_images
 
 MAX_WAIT_S = 4.0
 """An order that takes longer, not counting the time before the last fault has ended, is starving."""
@@ -176,9 +176,7 @@ class Run:
     def snapshot(self):
         """Return the fields of each account as the SQL views would show them."""
         images = [image for replica in self.cluster.replicas for image in replica.committed.values()]
-        shown = in_flight.overlaid_images(
-            [each for each in images if each.kind in SNAPSHOT_KINDS], self.cluster.ranges
-        )
+        shown = overlaid_images([each for each in images if each.kind in SNAPSHOT_KINDS], self.cluster.ranges)
         rows = [(image.oid, unpack(image.data)) for image in shown if image.kind in KINDS]
         return [(fields.get("entity_id") or format_oid(oid), fields) for oid, fields in rows]
 

@@ -123,7 +123,7 @@ def _with_findings(
             old_reads_settings=passes_probe(old, "settings", [config.file]),
         )
     is_live = facts.is_running and facts.new_runs_in_old
-    if is_live and not findings.stored_loads and (findings.lacks_lender or findings.refusal):
+    if is_live and not findings.stored_loads and (findings.lacks_migration_source or findings.refusal):
         _check_in_workers(game, config)
         return replace(facts, may_keep_environment=True)
     if refusal := findings.refusal.removesuffix(UNCHANGED):
@@ -131,7 +131,9 @@ def _with_findings(
             ". The version that has the migrations back does not load with the new libraries, so declare "
             "them in this version too"
         )
-        raise ClusterError(refusal.replace(f"{game.staged}/", "") + (remedy if findings.lacks_lender else ""))
+        raise ClusterError(
+            refusal.replace(f"{game.staged}/", "") + (remedy if findings.lacks_migration_source else "")
+        )
     _require_consent(game, risks_of(findings))
     if findings.start_refusal and not is_live:
         raise ClusterError(

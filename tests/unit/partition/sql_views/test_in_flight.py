@@ -9,8 +9,9 @@ from partition.messages.operations import WriteBack
 from partition.messages.world_operations import Handover
 from partition.objects.stored_form import is_whole
 from partition.process.regrouping import KINDS, regrouped
-from partition.sql_views.in_flight import calls_in, overlaid_images, overlay_of
+from partition.sql_views.in_flight import calls_in, overlay_of
 from tests.support.assembled import assembled_world
+from tests.support.overlays import overlaid_images
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import SCRIPTS, lent, login_in, place_in, start
 from tests.unit.partition.features.transactions.snapshots import TOTAL, Trades, gold_in, images_of

@@ -132,7 +132,7 @@ def test_a_consent_covers_only_the_harm_that_was_shown_and_delivered_calls_count
     assert "mine.show cannot run 1 cross-group call" in error and "unreadable" not in error
 
 
-def test_an_announced_version_lends_its_migrations_even_after_a_restart(worker):
+def test_an_announced_version_supplies_its_migrations_even_after_a_restart(worker):
     assert worker.ask(CHECK, RENAMED).result["needs_announcement"]
     assert not worker.ask(SWITCH, RENAMED, "announce").error
     table = worker.restarted().current.table

@@ -394,7 +394,7 @@ def test_a_migration_never_gets_the_way_back_of_an_abandoned_one():
     first, abandoned = version(FIRST).plugin, version(FAULTY).plugin
     one_way = version(game(GOLD, "plugin.migrate(Player, to=2, converted={'gold': abs})")).plugin
     canary = assemble([one_way], [abandoned])
-    other_group = assemble([first], [one_way], lenders=[abandoned])
+    other_group = assemble([first], [one_way], earlier_sources=[abandoned])
     assert not canary.kind_of_user().down
     assert not other_group.kind_of_user().down
 

@@ -294,7 +294,7 @@ def test_reloads_go_back_over_several_schemas(
     assert pet.f1 == 7
 
 
-def test_repaired_files_replace_an_unloadable_lender_only_if_they_can_read_the_data(
+def test_repaired_files_replace_an_unloadable_source_only_if_they_can_read_the_data(
     world: World, tmp_path: Path
 ) -> None:
     (library := tmp_path / "library").touch()
@@ -599,7 +599,7 @@ def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_pa
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
     plan = parse_change({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
-    assert plan_of(world.manager, plan, world.store).verdict.invisible == []  # nothing is stored
+    assert plan_of(world.manager, plan, world.store).result.invisible == []  # nothing is stored
     stored(world, 1, name="rex", noise=3)
     (invisible,) = world.change("reload", "pets", newer)["invisible"]
     assert (invisible["kind"], invisible["field"], invisible["objects"], invisible["successor"]) == (

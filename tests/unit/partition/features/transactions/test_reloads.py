@@ -12,7 +12,7 @@ from connserver.world import Avatar, TileMap, World, nearby
 from partition.features.transactions.waits import describe_waits
 from partition.loading.assembly import assemble
 from partition.objects.tracking.edits import Edit, edited_image
-from partition.sql_views.in_flight import overlaid_images
+from tests.support.overlays import overlaid_images
 from tests.unit.partition.features.transactions.market import check, place_in, start
 from tests.unit.partition.features.transactions.snapshots import images_of
 

@@ -38,7 +38,7 @@ def game(*, schema=1, has_way_back=False, ores="IRON GOLD", renamed=None, amount
 
 
 def verdict(**changes):
-    return Scan(declarations_of(assemble([game()])), assemble([game(**changes)]), {}, "game").verdict()
+    return Scan(declarations_of(assemble([game()])), assemble([game(**changes)]), {}, "game").result()
 
 
 def test_a_new_schema_is_announced_to_the_other_groups():
