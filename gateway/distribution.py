@@ -234,9 +234,7 @@ class Distribution:
         self._counts.payloads += len(targets)
 
     def _prepare_updates(self, link: WorkerLink, number: int, room: str) -> None:
-        """Prepare for the updates that follow a snapshot of a real-time room from a worker at
-        `FeatureLevel.INPUTS`.
-        """
+        """Prepare for the updates that follow a snapshot of a real-time room."""
         writer = self._writers.get(number)
         if writer is None:
             return

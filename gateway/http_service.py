@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final
 from websockets.datastructures import MultipleValuesError
 
 from connserver.auth.identity import Undecided
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
 from connserver.plugin.http import CALLS, path_of
@@ -57,18 +56,11 @@ KEYS_TIMEOUT_S: Final = 4.0
 """How long a request waits for the keys of an identity provider."""
 PREFLIGHT_MAX_AGE_S: Final = 600
 
-NOT_YET: Final = ClientError(
-    "unavailable",
-    "this gateway has just started, or the cluster is being upgraded: plugins answer HTTP requests after "
-    "`cs-cluster upgrade --finish`",
-)
-
 
 class HttpService:
     """Answers HTTP requests. `connections`: the numbers of HTTP connections, which do not count as players.
 
-    `level`: the one that the cluster uses (`connserver.cluster.feature_levels`). `certificate`: the file of
-    the certificate that this host obtains from an authority.
+    `certificate`: the file of the certificate that this host obtains from an authority.
     """
 
     def __init__(
@@ -81,7 +73,6 @@ class HttpService:
         certificate: Path | None = None,
     ) -> None:
         self.connections: set[int] = set()
-        self.level: int = FeatureLevel.FIRST
         self.threads = FileThreads(gateway.loop)
         self._gateway = gateway
         self._limits = config.limits
@@ -225,8 +216,6 @@ class HttpService:
                 "access-control-max-age": str(PREFLIGHT_MAX_AGE_S),
             }
             client.respond(HttpAnswer(HTTPStatus.NO_CONTENT, allowed))
-        elif self.level < FeatureLevel.HTTP:
-            self._respond_without_plugin(client, exchange, answer_of({**NOT_YET.fields()}))
         elif self._gateway.problem:
             client.refuse(ClientError("unavailable", "this gateway is not serving now; try again"))
         else:

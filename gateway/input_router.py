@@ -49,8 +49,9 @@ _decode_packed_head = FORMATS[Encoding.MSGPACK].decode_head
 
 
 class InputRouter:
-    """The input stream of a gateway. `is_enabled`: the cluster has reached `FeatureLevel.INPUTS`. `dropped`:
-    the number of inputs that no worker could take. `flush`: see `InputSchedule`.
+    """The input stream of a gateway.
+
+    `dropped`: the number of inputs that no worker could take. `flush`: see `InputSchedule`.
     """
 
     def __init__(
@@ -63,7 +64,6 @@ class InputRouter:
         self.schedule = InputSchedule(loop, context.clock, flush)
         self.receipts = PendingReceipts(loop, self.schedule)
         self.flush = flush
-        self.is_enabled = False
         self.dropped = 0
         self._deferred_calls = 0
         self._links = links
@@ -86,9 +86,6 @@ class InputRouter:
         """Handle an `INPUT_METHODS` output."""
         link.input_methods = _decode_methods(body)
         self.methods = {name: period for each in self._links for name, period in each.input_methods.items()}
-        if self.methods:
-            # A worker can learn of the new level, and offer inputs to clients, before this gateway does.
-            self.is_enabled = True
 
     def forget_routes(self) -> None:
         """Clear the route cache, because a split has moved some rooms."""
@@ -141,7 +138,7 @@ class InputRouter:
     def forward(self, binding: Binding, frame: InputFrame, payload: bytes) -> None:
         """Forward one checked input, or drop it."""
         link = self._routes.get(frame.room) or self._route(frame.room)
-        if self.is_enabled and link.add_input(binding, payload):
+        if link.add_input(binding, payload):
             period_s = link.input_methods.get(frame.method)
             if period_s is None:
                 # A world announces one period for all its inputs, under the prefix of its zones.
@@ -149,7 +146,7 @@ class InputRouter:
             binding.cycle = self.schedule.added(link.group, period_s)
         else:
             binding.cycle = None
-            # The group is failing over or has a backlog, or an upgrade has not enabled inputs yet.
+            # The group is failing over or has a backlog.
             self.dropped += 1
 
     def _convert(

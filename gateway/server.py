@@ -331,10 +331,8 @@ class Gateway:
 
     def advised(self, advice: GatewayAdvice) -> None:
         """Handle the gossip process's comparison of this gateway with those of other nodes."""
-        self.http.level = advice.level
         if advice.clock is not None:
             self.context.clock.follow_remote(advice.clock)
-        self.inputs.is_enabled |= advice.level >= FeatureLevel.INPUTS
         self.context.has_line = advice.level >= FeatureLevel.RESTORES
         if advice.settings != self._settings:
             self.on_outdated()

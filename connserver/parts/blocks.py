@@ -9,7 +9,6 @@ from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 from connserver import Context, Object, Plugin, Refused, Reply
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, pseudonym_of
 from connserver.parts.part import Part
@@ -124,8 +123,6 @@ class Blocks(Part):
 
     @part.method("add")
     def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply[None] | None:
-        if ctx.level < FeatureLevel.PRIVACY:
-            raise Refused("upgrading", "blocking is available once the server's upgrade has finished")
         if name == me.named:
             raise Refused("bad_name", "you cannot block yourself")
         block_list = self._block_list(ctx, me.named) or ctx.objects.create(

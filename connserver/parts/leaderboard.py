@@ -20,7 +20,6 @@ from typing import Any, Final, TypedDict
 from zlib import crc32
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import (
     LeaderboardRow,
@@ -86,11 +85,11 @@ class Leaderboard(Part):
     class _Board(Retained):
         """The rows as parallel lists, which cost a tenth of a list of dicts. Ties go to the earlier score."""
 
-        players: list[str] = []  # copied for each object
+        players: list[str] = []
         scores: list[int] = []
         shown: list[str] = []  # display names; boards of earlier releases have none
         pictures: list[str] = []
-        times: list[float] = []  # each score's `sent_at`, from `FeatureLevel.RETRIES` on
+        times: list[float] = []  # each score's `sent_at`; boards from before 0.6.0 have none
 
     @part.kind("door", undo="skip")
     class _Filter(Object):
@@ -138,13 +137,8 @@ class Leaderboard(Part):
 
     def remove(self, ctx: Context, player: str) -> None:
         """Remove a player from the board, for example for cheating."""
-        if ctx.level >= FeatureLevel.PRIVACY:
-            # Going through the filter keeps the removal from overtaking a score that was just submitted.
-            ctx.call(
-                self._filter(ctx, _checksum(player)), self._filter_removal, player=player, sent_at=ctx.now
-            )
-        else:
-            ctx.call(self._board(ctx), self._remove_rows, player=player)
+        # Going through the filter keeps the removal from overtaking a score that was just submitted.
+        ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player, sent_at=ctx.now)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players, for example to start a new season."""
@@ -173,7 +167,7 @@ class Leaderboard(Part):
     @part.hook("profile-changed", "on_profile")
     def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
-        if shown and ctx.level >= FeatureLevel.PRIVACY:
+        if shown:
             score_filter = self._filter(ctx, _checksum(me.named))
             ctx.call(
                 score_filter,
@@ -202,8 +196,7 @@ class Leaderboard(Part):
             return
         if not self._stamps.admits_score(ctx, sent_at, player):
             return
-        if ctx.level >= FeatureLevel.RETRIES:
-            self._may_be_on_board(ctx, me, player)  # a later fetch would miss this score while it is parked
+        self._may_be_on_board(ctx, me, player)  # a later fetch would miss this score while it is parked
         row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
         ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, sent_at=sent_at, **row)
         if me.checksums is not None and _checksum(player) not in me.checksums:
@@ -269,11 +262,11 @@ class Leaderboard(Part):
 
     @part.internal("learn-checksums")
     def _store_checksums(self, ctx: Context, me: _Filter, result: Result, door: int) -> None:
-        if not result.ok and ctx.level >= FeatureLevel.RETRIES:
+        if not result.ok:
             resend_later(ctx, self._fetch_checksums, door=door)
             return
         # Merge, because the answer lacks the players whose scores the filter has forwarded since it asked.
-        me.checksums = sorted({*(me.checksums or ()), *result["result"]}) if result.ok else None
+        me.checksums = sorted({*(me.checksums or ()), *result["result"]})
         me.is_fetching = False
 
     # --- on the board ---
@@ -294,14 +287,14 @@ class Leaderboard(Part):
         old_index = players.index(player) if player in players else None
         is_better = old_index is None or self._sort_key(score) < self._sort_key(scores[old_index])
         if is_better and self._stamps.admits_score(ctx, sent_at, player):
-            columns = self._columns(ctx, me)
+            columns = self._columns(me)
             if old_index is not None:
                 for column in columns:
                     del column[old_index]
             index = bisect_right(scores, self._sort_key(score), key=self._sort_key)
-            for column, value in zip(columns, (player, score, shown, picture, sent_at), strict=False):
+            for column, value in zip(columns, (player, score, shown, picture, sent_at), strict=True):
                 column.insert(index, value)
-            self._trim(ctx, me)
+            self._trim(me)
         last = scores[self._places - 1] if len(scores) >= self._places else None
         self._delete_if_empty(ctx, me)
         return {"result": last, "places": self._places}
@@ -311,7 +304,7 @@ class Leaderboard(Part):
         """Remove a player's row, or all rows, except those that were submitted later."""
         sent_at = sent_at or ctx.now  # an operator sends no time
         if self._stamps.accept(ctx, sent_at, removal_of(player)) and (player is None or player in me.players):
-            columns = self._columns(ctx, me)
+            columns = self._columns(me)
             newer = [index for index, time in enumerate(me.times) if is_overtaken(ctx, sent_at, time)]
             if player is None:
                 for column in columns:
@@ -339,7 +332,7 @@ class Leaderboard(Part):
             and me.shown[index := me.players.index(player)]
         ):
             me.shown[index], me.pictures[index] = shown, picture
-            self._trim(ctx, me)
+            self._trim(me)
         self._delete_if_empty(ctx, me)
 
     @part.internal("list-checksums", create=True)
@@ -365,9 +358,9 @@ class Leaderboard(Part):
         if not board.players and ctx.now >= board.kept_until:
             ctx.objects.delete(board)
 
-    def _trim(self, ctx: Context, board: _Board) -> None:
+    def _trim(self, board: _Board) -> None:
         """Drop the last rows until the board is within its limits."""
-        columns = self._columns(ctx, board)
+        columns = self._columns(board)
         for column in columns:
             del column[self._places :]
         while sum(map(len, (*board.players, *board.shown, *board.pictures))) > MAX_NAMES_CHARS:
@@ -375,15 +368,12 @@ class Leaderboard(Part):
                 del column[-1]
 
     @staticmethod
-    def _columns(ctx: Context, board: _Board) -> tuple[list[Any], ...]:
+    def _columns(board: _Board) -> tuple[list[Any], ...]:
         """Return the board's lists, padded to one item per player."""
         for column in (board.shown, board.pictures):
             column.extend([""] * (len(board.players) - len(column)))
-        columns = board.players, board.scores, board.shown, board.pictures
-        if ctx.level < FeatureLevel.RETRIES:  # an earlier release would move rows without their times
-            return columns
         board.times.extend([0.0] * (len(board.players) - len(board.times)))
-        return *columns, board.times
+        return board.players, board.scores, board.shown, board.pictures, board.times
 
     @staticmethod
     def _row(board: _Board, index: int) -> LeaderboardRow:

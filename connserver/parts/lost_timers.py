@@ -1,7 +1,7 @@
 """Restarts the timer chains that an earlier release has broken.
 
-Before `FeatureLevel.RETRIES`, a timer whose handler failed was deleted. A worker of such a release can become
-primary until the upgrade is finished, so a chain is restarted once before that and once afterwards.
+Before `FeatureLevel.RETRIES`, a timer whose handler failed was deleted. Each chain that was started at
+such a level is therefore restarted once.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def restart_lost_timers(
     """Run `restart` on each object that may have lost a timer. It must be harmless if none was lost."""
 
     def check(ctx: Context, me: T) -> None:
-        if me.timer_level < min(ctx.level, FeatureLevel.RETRIES):
+        if me.timer_level < FeatureLevel.RETRIES:
             me.timer_level = int(ctx.level)
             restart(ctx, me)
 

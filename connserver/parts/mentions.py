@@ -9,7 +9,7 @@ A player could shed a block or a report by deleting the account and logging in a
 therefore replace the name with a pseudonym for a year, and the index stays under that pseudonym to give them
 the name back if it returns. Both changes pass through the eraser, so they reach a holder in order.
 
-Holders from before `FeatureLevel.PRIVACY` are not registered. The *backfill* lets every holder register its
+Holders that release 0.3.0 has stored are not registered. The *backfill* lets every holder register its
 players. It runs once, when the index is first needed, and again after any step of this module has failed.
 """
 
@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterable
 from typing import Annotated, ClassVar, Final
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import USER_NAME_CHARS
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
@@ -144,13 +143,11 @@ class Mentions(Part):
 
     # --- registration ---
 
-    def register(self, ctx: Context, holder: Holder, player: str) -> Reply | None:
+    def register(self, ctx: Context, holder: Holder, player: str) -> Reply:
         """Record that a holder in this partition mentions a player.
 
         The reply is `not_found` if there is no such player.
         """
-        if ctx.level < FeatureLevel.PRIVACY:
-            return None
         return ctx.call(
             ctx.objects.user(player),
             self._add_to_index,
@@ -190,15 +187,14 @@ class Mentions(Part):
 
     def withdraw(self, ctx: Context, holder: Holder) -> None:
         """Remove a holder that is being deleted from its players' indexes, so that they stay short."""
-        if ctx.level >= FeatureLevel.PRIVACY:
-            for player in dict.fromkeys(holder.mentioned_players()):
-                ctx.call(
-                    ctx.objects.user(player),
-                    self.remove_from_index,
-                    missing_ok=True,
-                    holder=holder.ref,
-                    sent_at=ctx.now,
-                )
+        for player in dict.fromkeys(holder.mentioned_players()):
+            ctx.call(
+                ctx.objects.user(player),
+                self.remove_from_index,
+                missing_ok=True,
+                holder=holder.ref,
+                sent_at=ctx.now,
+            )
 
     @part.internal("remove-mention")
     def remove_from_index(self, ctx: Context, me: Object, holder: str, sent_at: float = 0.0) -> None:
@@ -215,7 +211,7 @@ class Mentions(Part):
     @part.hook("erase-mentions", "on_delete")
     def _begin_erasure(self, ctx: Context, user: str, temporary: bool) -> None:
         index = self.index_of(ctx, user)
-        if not temporary and ctx.level >= FeatureLevel.PRIVACY:
+        if not temporary:
             holders, incomplete = (list(index.holders), index.incomplete) if index else ([], [])
             ctx.call(self._eraser(ctx), self._erase, player=user, holders=holders, incomplete=incomplete)
             if index is not None and (index.lasting or index.incomplete):
@@ -297,8 +293,7 @@ class Mentions(Part):
 
     def request_backfill(self, ctx: Context) -> None:
         """Start the backfill, unless it has already run."""
-        if ctx.level >= FeatureLevel.PRIVACY:
-            ctx.call(self._eraser(ctx), self._backfill_once)
+        ctx.call(self._eraser(ctx), self._backfill_once)
 
     def report_failure(self, ctx: Context) -> None:
         """Schedule another backfill, because a call to an index or a holder has failed."""

@@ -19,7 +19,6 @@ from typing import Any, Final
 from zlib import crc32
 
 from connserver import Context, Object
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.schedules import DAY_S
 
@@ -47,15 +46,13 @@ class Retained(Object):
 
 def retain(ctx: Context, emptied: Retained) -> None:
     """Keep an empty object for a week, because deleting it would discard the calls that are parked on it."""
-    if ctx.level >= FeatureLevel.RETRIES:
-        emptied.kept_until = ctx.now + RETENTION_S
+    emptied.kept_until = ctx.now + RETENTION_S
 
 
 def resend_later(ctx: Context, handler: Callable[..., None], **arguments: Any) -> None:
     """Run a handler on `me` soon, to repeat a call that is not parked because its `then` got the failure."""
-    if ctx.level >= FeatureLevel.RETRIES:
-        key = blake2b(f"{handler.__name__} {arguments}".encode(), digest_size=8).hexdigest()
-        ctx.timer(f"resend-{key}").set(handler, after_s=RESEND_DELAY_S, **arguments)
+    key = blake2b(f"{handler.__name__} {arguments}".encode(), digest_size=8).hexdigest()
+    ctx.timer(f"resend-{key}").set(handler, after_s=RESEND_DELAY_S, **arguments)
 
 
 class Stamps(part.Part):
@@ -80,7 +77,7 @@ class Stamps(part.Part):
         """Record a change of the subject, or return False if it is overtaken."""
         if self.is_overtaken(ctx, sent_at, subject):
             return False
-        if sent_at and ctx.level >= FeatureLevel.RETRIES:
+        if sent_at:
             table = next(iter(ctx.objects.where(self._Table)), None) or ctx.objects.create(self._Table)
             table.times[_checksum(subject)] = sent_at
             if len(table.times) > MAX_STAMPS:

@@ -131,16 +131,11 @@ class Presence(Part):
 
     def add(self, ctx: Context, user: Target, name: str) -> Reply[AddedFriend]:
         """Do what `friends.add` does, for a user in any partition, even one who is muted."""
-        return self._call_edit(ctx, user, name, is_friend=True)
+        return ctx.call(user, self._edit, name=name, is_friend=True)
 
     def remove(self, ctx: Context, user: Target, name: str) -> Reply[None]:
         """Do what `friends.remove` does, for a user in any partition."""
-        return self._call_edit(ctx, user, name, is_friend=False)
-
-    def _call_edit(self, ctx: Context, user: Target, name: str, *, is_friend: bool) -> Reply:
-        if ctx.level < FeatureLevel.UPDATES:
-            raise Refused("upgrading", "plugins can edit friend lists once the server's upgrade has finished")
-        return ctx.call(user, self._edit, name=name, is_friend=is_friend)
+        return ctx.call(user, self._edit, name=name, is_friend=False)
 
     @part.internal("edit-list")
     def _edit(self, ctx: Context, me: Object, name: str, is_friend: bool) -> Reply[AddedFriend] | None:
@@ -247,9 +242,8 @@ class Presence(Part):
         self._stop_awaiting(ctx, me.named, friend)
         self._set_status(ctx, me, friend, online)
         if not self._find(ctx, me, friend):
-            if ctx.level >= FeatureLevel.UPDATES:  # the previous release would not erase the sender's name
-                self._store_request(ctx, me, friend)
-        elif ctx.level >= FeatureLevel.RETRIES:
+            self._store_request(ctx, me, friend)
+        else:
             self._send_current(ctx, me, friend)  # the result is stale if the caller's `then` runs late
         return {"online": self._status_for(ctx, me, friend)}
 
@@ -258,8 +252,6 @@ class Presence(Part):
         if not result.ok:
             self._drop(ctx, me, name)
         elif (friend_list := self._friend_list(ctx, me.named)) is not None:
-            if ctx.level < FeatureLevel.RETRIES:
-                self._set_status(ctx, me, name, result["online"])
             self._mentions.register(ctx, friend_list, name)
         if result.error != "not_found" and online != self._status_for(ctx, me, name):
             self._send_current(ctx, me, name)
@@ -294,18 +286,14 @@ class Presence(Part):
         self._send_status(ctx, me, name, self._status_for(ctx, me, name))
 
     def _send_status(self, ctx: Context, me: Object, name: str, online: bool | None) -> None:
-        recipient = ctx.objects.user(name)
-        if ctx.level < FeatureLevel.PRIVACY:
-            ctx.call(recipient, self._receive_status, friend=me.named, online=online)
-        else:
-            ctx.call(
-                recipient,
-                self._receive_status,
-                then=self._on_status_sent,
-                friend=me.named,
-                online=online,
-                name=name,
-            )
+        ctx.call(
+            ctx.objects.user(name),
+            self._receive_status,
+            then=self._on_status_sent,
+            friend=me.named,
+            online=online,
+            name=name,
+        )
 
     @part.internal("drop-if-deleted")
     def _on_status_sent(

@@ -80,7 +80,7 @@ class Recurring(Part):
 
     @part.internal("ring")
     def _fire(self, ctx: Context, me: _Clock, is_rearmed: bool = False) -> None:
-        """Rearm the clock, and then run the job in a second call, which earlier releases can also execute."""
+        """Rearm the clock, and then run the job in a second call, which has `is_rearmed`."""
         if is_rearmed:
             finished(self._run(ctx))
             return

@@ -10,7 +10,6 @@ from itertools import islice
 from typing import Any, Final, TypedDict
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Reply, Result, RoomObject
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
@@ -124,11 +123,7 @@ class RoomList(Part):
     @part.internal("read", create=True)
     def _read(self, ctx: Context, me: _Rooms, count: int, after: int, only: str | None) -> ListedRooms:
         self._reindex(me)
-        if (
-            abs(ctx.now - me.probed_at) >= PROBE_INTERVAL_S
-            and me.numbers
-            and ctx.level >= FeatureLevel.PRIVACY
-        ):
+        if abs(ctx.now - me.probed_at) >= PROBE_INTERVAL_S and me.numbers:
             self._probe_next_rooms(ctx, me)
         numbers, values = me.numbers, me.values
         page: list[str] = []

@@ -9,7 +9,6 @@ from typing import Any
 
 import h11
 
-from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import HttpCall
 from connserver.config import ClusterConfig, Endpoint, GatewayConfig, NodeConfig
 from connserver.protocol.records import record_reader
@@ -26,7 +25,7 @@ read = record_reader(HttpCall)
 class Server:
     """A gateway with one HTTP connection. `asked` lists the (group, request) pairs sent to workers."""
 
-    def __init__(self, config: ClusterConfig | None = None, level: int = KNOWN) -> None:
+    def __init__(self, config: ClusterConfig | None = None) -> None:
         config = config or ClusterConfig()
         self.clock = Clock()
         self.asked: list[tuple[int, HttpCall]] = []
@@ -42,7 +41,6 @@ class Server:
         gateway.answered = lambda client: None
         self.clock.call_soon_threadsafe = self.clock.call_soon  # type: ignore[attr-defined]
         gateway.http = HttpService(gateway, config, "n1")
-        gateway.http.level = level
         self.wire = Wire()
         self.client = ClientProtocol(gateway, is_dev_page=bool(config.local.page_listen))
         self.client.connection_made(self.wire)

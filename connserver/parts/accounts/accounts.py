@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.addresses import Addresses
 from connserver.parts.accounts.contacts import Contacts
@@ -144,8 +143,8 @@ class Accounts(Part):
                 "not_confirmed", "deletion cannot be undone: ask the player, then send `confirm: true`"
             )
         record = self._records.find(ctx, me.named)
-        if record is None or not record.name or ctx.level < FeatureLevel.PRIVACY:
-            ctx.erase_user(me)  # refused until the cluster's upgrade is finished
+        if record is None or not record.name:
+            ctx.erase_user(me)
             return None
         if not password:
             raise Refused("password", "this account has a password: send it as `password`")

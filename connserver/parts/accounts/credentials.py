@@ -8,7 +8,6 @@ from hmac import compare_digest
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Ref, Refused, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts import throttle
 from connserver.parts.accounts.kinds import AccountName, Decoy, with_device
@@ -39,10 +38,6 @@ class Credentials(Part):
         """Return a reference to the decoy that stands in for an unregistered name."""
         # Names share 65,536 decoys, which bounds the memory that guessers can occupy.
         return ctx.objects.named(self._Decoy, blake2b(name.encode(), digest_size=2).hexdigest())
-
-    def scheme_for_new_hash(self, ctx: Context) -> str:
-        """Return the scheme for a new hash: empty while the previous release must be able to check it."""
-        return new_scheme() if ctx.level >= FeatureLevel.PRIVACY else ""
 
     def hash(self, name: str, password: str, scheme: str) -> bytes:
         """Hash an account's password. This is slow by design, so call it in the background."""
@@ -173,16 +168,13 @@ class Credentials(Part):
         This rare handler hashes inline: background work is lost in a crash, and a retry would have to store
         the password.
         """
-        password, scheme = secrets.token_urlsafe(12), self.scheme_for_new_hash(ctx)
+        password = secrets.token_urlsafe(12)
+        scheme = new_scheme()
         self.replace_password(ctx, me, self.hash(me.named, password, scheme), scheme)
-        can_sign_out = ctx.level >= FeatureLevel.PRIVACY
-        if can_sign_out:
-            me.expires_at = ctx.now + RESET_LIFETIME_S
-            self._record_password(ctx, me)
-            self._request_sign_out(ctx, me, keep_identities)
-        else:
-            ctx.kick(ctx.objects.user(me.player))
-        return {"password": password, "user": me.player, "signed_out": can_sign_out}
+        me.expires_at = ctx.now + RESET_LIFETIME_S
+        self._record_password(ctx, me)
+        self._request_sign_out(ctx, me, keep_identities)
+        return {"password": password, "user": me.player, "signed_out": True}
 
     @part.internal("request-sign-out")
     def _request_sign_out(self, ctx: Context, me: AccountName, keep_identities: bool) -> None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.expiry import GuestExpiry
 from connserver.parts.accounts.kinds import device_hash, provider_of
@@ -22,7 +21,7 @@ from connserver.parts.part import Part
 
 
 class Departures(Part):
-    """These handlers run on the player who is left behind. They need `FeatureLevel.RETRIES`."""
+    """These handlers run on the player who is left behind."""
 
     def __init__(self, plugin: Plugin, name: str, records: Records, expiry: GuestExpiry) -> None:
         self._records = records
@@ -32,7 +31,7 @@ class Departures(Part):
     def call_options(self, ctx: Context, me: Object) -> dict[str, Any]:
         """Return the `then`, if one is needed, of a call that signs the device in to another account."""
         record = self._records.find(ctx, me.named)
-        if record is None or record.name or not record.identities or ctx.level < FeatureLevel.RETRIES:
+        if record is None or record.name or not record.identities:
             return {}
         return {"then": self._leave}
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from connserver import Context, Object, Plugin
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.progress import may_expire
 from connserver.parts.accounts.records import Records
@@ -81,7 +80,7 @@ class GuestExpiry(Part):
         due = active_at + kept_s + ctx._stopped_s(active_at)
         if due > ctx.now:  # after a stop, or `guest_days` was raised
             # The stop may be a clock that is years ahead. Only a repeating timer returns when it is set back.
-            every_s = max(due - ctx.now, DAY_S) if ctx.level >= FeatureLevel.UPDATES else None
+            every_s = max(due - ctx.now, DAY_S)
             timer.set(self._expire, at=due, every_s=every_s, active_at=active_at)
         elif not ctx.roles_of(me) and may_expire(ctx, me):
             ctx.objects.delete(me)

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
 from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.kinds import AccountRecord, identity_id, provider_of
@@ -191,15 +190,13 @@ class Identities(Part):
         # Two users of one provider are typically two people at one computer, who each keep their player.
         if provider not in map(provider_of, record.identities):
             arguments |= self._departures.call_options(ctx, me)
-            if not is_confirmed and ctx.level >= FeatureLevel.RETRIES:
+            if not is_confirmed:
                 return ctx.call(target, self._departures.admit_unless_left, caller=me.named, **arguments)
         return ctx.call(target, self._records.admit, **arguments)
 
     def _move(self, ctx: Context, me: Object, owner: str, identity: str) -> Reply | Result:
         """Ask the identity's owner to give it up, if the caller can link it."""
         record = self._records.ensure(ctx, me)
-        if ctx.level < FeatureLevel.RETRIES:
-            return Result.of(None, Refused("upgrading", "the server is being upgraded; send `move` later"))
         if conflict := self._conflict(record, identity):
             return Result.of(None, conflict)
         if len(record.identities) >= MAX_IDENTITIES:

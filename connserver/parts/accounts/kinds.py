@@ -61,7 +61,7 @@ class AccountName(Object):
     known_devices: list[str] = sensitive([])
     device_failures: dict[str, Failures] = sensitive({})
     network_failures: dict[str, Failures] = sensitive({})
-    # the throttle of the previous release, which nodes use until they are upgraded
+    # Only release 0.3.0 counted wrong passwords in these two fields.
     wrong: int = 0
     wait_until: float = 0.0
 

@@ -6,7 +6,6 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from connserver import Context, Object, Plugin, Reply
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.throttle import device_tag
 from connserver.parts.part import Part
@@ -90,9 +89,8 @@ class MailLimits(Part):
 
     def refund(self, ctx: Context, buckets: list[str]) -> None:
         """Return the tokens of a mail that was not sent."""
-        if ctx.level >= FeatureLevel.RETRIES:
-            for bucket in buckets:
-                ctx.call(ctx.objects.named(self.Bucket, bucket), self._refund, missing_ok=True)
+        for bucket in buckets:
+            ctx.call(ctx.objects.named(self.Bucket, bucket), self._refund, missing_ok=True)
 
     @part.internal("refund-mail-token")
     def _refund(self, ctx: Context, me: Bucket) -> None:

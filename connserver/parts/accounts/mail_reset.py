@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Reply, Result, sensitive
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.contacts import Contacts, MailKey, valid_codes
 from connserver.parts.accounts.credentials import Credentials
@@ -73,13 +72,11 @@ class MailReset(Part):
 
     @part.internal("look-up-email")
     def _look_up(self, ctx: Context, me: Object, result: Result, key: str) -> None:
-        if ctx.level >= FeatureLevel.RETRIES:
-            ctx.call(self._contacts.key(ctx, key), self._get_owner, missing_ok=True, sends_code=True)
-        else:
-            ctx.call(self._contacts.key(ctx, key), self._get_owner, then=self._forward, key=key)
+        ctx.call(self._contacts.key(ctx, key), self._get_owner, missing_ok=True, sends_code=True)
 
     @part.internal("email-looked-up")
     def _forward(self, ctx: Context, me: Object, result: Result, key: str) -> None:
+        """The `then` of a lookup that an earlier release has stored."""
         if result.ok:
             ctx.call(ctx.objects.user(result["player"]), self._send_code, missing_ok=True, key=key)
 

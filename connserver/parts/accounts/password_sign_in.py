@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Annotated, Any, Final, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Reply, Result, sensitive
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.departures import Departures
@@ -78,7 +77,7 @@ class PasswordSignIn(Part):
         self._require_unregistered(ctx, me)
         name = checked_name(name)
         check_password(password, name)
-        schemes = [self._credentials.scheme_for_new_hash(ctx)]
+        schemes = [new_scheme()]
         return ctx.background(
             self._hash, then=self._claim_name, name=name, passwords=[password], schemes=schemes
         )
@@ -133,11 +132,6 @@ class PasswordSignIn(Part):
         """Hash passwords for an account. `then` receives the hashes, and passes them to `submit_hashes`."""
         if len(passwords[0]) not in PASSWORD_LENGTHS:
             raise Refused("wrong", WRONG_CREDENTIALS)
-        if ctx.level < FeatureLevel.PRIVACY:
-            schemes = [""] * len(passwords)
-            return ctx.background(
-                self._hash, then=then, name=name, passwords=passwords, schemes=schemes, **arguments
-            )
         return ctx.call(
             self._credentials.account(ctx, name),
             self._credentials.get_scheme,
@@ -230,7 +224,7 @@ class PasswordSignIn(Part):
                 name=sensitive(name),
             )
         # Hashing again only after a success keeps an outdated hash from making wrong guesses slower.
-        to_rehash = passwords[0] if ctx.level >= FeatureLevel.PRIVACY and not is_current(schemes[0]) else ""
+        to_rehash = "" if is_current(schemes[0]) else passwords[0]
         return self.submit_hashes(
             ctx,
             result,

@@ -8,7 +8,6 @@ from typing import Final, TypedDict
 
 from connserver import Context, Login, Object, Plugin, Ref, Refused
 from connserver.auth.player_keys import is_player_name, player_of
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.kinds import (
     AccountName,
@@ -108,14 +107,12 @@ class Records(Part):
                 raise credential_revoked()
             self.record_link(ctx, record, identity, browser)
         record.browsers = with_device(record.browsers, browser)
-        self._hash_devices(ctx, record)
+        self._hash_devices(record)
         self.record_access(ctx, record)
         return {"user": me.named}
 
-    def _hash_devices(self, ctx: Context, record: AccountRecord) -> None:
-        """Replace the names of other players' devices, unless the previous release must recognize them."""
-        if ctx.level < FeatureLevel.PRIVACY:
-            return
+    def _hash_devices(self, record: AccountRecord) -> None:
+        """Replace the names of other players' devices with their hashes."""
         for devices in (record.browsers, *(link["devices"] for link in record.links.values())):
             for position, device in enumerate(devices):
                 if device != record.player and is_player_name(device):
@@ -124,7 +121,7 @@ class Records(Part):
     @part.hook("hash-devices", "on_join")
     def _hash_old_devices(self, ctx: Context, me: Object) -> None:
         if (record := self.find(ctx, me.named)) is not None:
-            self._hash_devices(ctx, record)
+            self._hash_devices(record)
 
     def record_link(
         self, ctx: Context, record: AccountRecord, identity: str, device: str, at: float = 0.0
@@ -135,7 +132,7 @@ class Records(Part):
             "at": link["at"] or at,
             "devices": with_device(link["devices"], device),
         }
-        self._hash_devices(ctx, record)
+        self._hash_devices(record)
 
     def sign_out(self, ctx: Context, me: Object, *, except_device: str, keep: Collection[str]) -> list[str]:
         """Sign out all devices but one, or all, and unlink the identities that are not in `keep`.
@@ -144,7 +141,7 @@ class Records(Part):
         """
         record = self.ensure(ctx, me)
         record.browsers = [except_device] if except_device else []
-        self._hash_devices(ctx, record)
+        self._hash_devices(record)
         ctx.kick(me, others=bool(except_device))
         unlinked = self.unlink(ctx, record, keep)
         self.record_access(ctx, record)

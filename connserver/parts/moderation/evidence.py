@@ -11,7 +11,6 @@ from math import ceil
 from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.moderation.penalties import Penalties
 from connserver.parts.part import Part
@@ -65,9 +64,7 @@ class Activity(Object):
 
 
 class Evidence(Part):
-    """Keeps each player's `Activity`. Below `FeatureLevel.PRIVACY`, the lines are stored in the conduct
-    instead.
-    """
+    """Keeps each player's `Activity`. Release 0.3.0 stored the lines in the conduct instead."""
 
     _Activity = Activity
 
@@ -89,18 +86,12 @@ class Evidence(Part):
         return activity is not None and bool(activity.said)
 
     def predates_index(self, ctx: Context, me: Object) -> bool:
-        """Whether the player last spoke below `FeatureLevel.PRIVACY`, when holders did not register."""
+        """Whether the player last spoke under release 0.3.0, whose holders did not register."""
         conduct = self._penalties.conduct(ctx, me.named)
         return conduct is not None and bool(conduct.said)
 
     def record_speech(self, ctx: Context, me: Object, text: str) -> None:
         """Keep a line of the player `me` as evidence, or raise `Refused` if the player writes too much."""
-        if (
-            ctx.level < FeatureLevel.PRIVACY
-        ):  # workers of the previous release look for evidence in the conduct
-            conduct = self._penalties.ensure_conduct(ctx, me)
-            conduct.said = [*conduct.said, text][-QUOTED_LINES:]
-            return
         activity, old_conduct = self.ensure_activity(ctx, me), self._penalties.conduct(ctx, me.named)
         if old_conduct is not None and old_conduct.said:
             activity.said += [SaidLine(text=line, at=0.0) for line in old_conduct.said]

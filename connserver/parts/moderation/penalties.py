@@ -15,7 +15,6 @@ from math import ceil, inf, nextafter
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.mentions import (
     PSEUDONYM_RETENTION_S,
@@ -84,7 +83,7 @@ class Penalties(Part):
         player: str
         mute: Penalty | None = None
         ban: Penalty | None = None
-        said: list[str] = []  # evidence from before `FeatureLevel.PRIVACY`
+        said: list[str] = []  # evidence that release 0.3.0 has stored
         speaks_at: float = 0.0  # when the waiting time for new players ends
         waits_since: float = 0.0
         judged_at: dict[str, float] = {}  # when each penalty was last imposed or lifted
@@ -161,8 +160,6 @@ class Penalties(Part):
     ) -> Reply:
         user, for_s = ctx.objects.user(name), None if minutes is None else 60 * minutes
         order: dict[str, Any] = {"penalty": penalty, "for_s": for_s, "because": because, "by": me.named}
-        if ctx.level < FeatureLevel.PRIVACY:
-            return ctx.call(user, self.set_penalty, spare=self._role, **order)
         order["spare"] = self._role
         return ctx.call(user, self.set_penalty, then=self._try_tombstone, name=name, order=order, **order)
 
@@ -307,7 +304,7 @@ class Penalties(Part):
                 self._record_remnant(ctx, pseudonym_of(user), penalties)
             ctx.objects.delete(conduct)
         has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
-        if (penalties or has_case) and ctx.level >= FeatureLevel.PRIVACY:
+        if penalties or has_case:
             remnant = self._create_remnant(ctx, pseudonym_of(user), penalties)
             self._schedule_remnant_expiry(
                 ctx, remnant, inf if has_case else max(map(_end_of, penalties.values()))

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from typing import Any, ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, is_pseudonym, pseudonym_of
 from connserver.parts.moderation.evidence import DAY_S, QUOTED_LINES, Evidence, size_of
@@ -152,8 +151,6 @@ class Reports(Part):
     @part.method("report", rate_hz=0.2)
     def _report(self, ctx: Context, me: Object, name: LoginName, because: str = "") -> Reply[None]:
         reported, because = ctx.objects.user(name), clean_reason(because)
-        if ctx.level < FeatureLevel.PRIVACY:
-            return ctx.call(reported, self._file_directly, by=me.named, because=because)
         self._evidence.ensure_activity(ctx, me).record_report(ctx.now)
         return ctx.call(
             reported, self._evidence.recent_lines, then=self._submit_report, player=name, because=because
@@ -173,10 +170,7 @@ class Reports(Part):
 
     @part.internal("accuse")
     def _file_directly(self, ctx: Context, me: Object, by: str, because: str) -> None:
-        """File a report from the reported player's partition, below `FeatureLevel.PRIVACY`.
-
-        The reporter does not learn of a refusal.
-        """
+        """Complete a report that release 0.3.0 has sent to the reported player."""
         report = Report(by=by, because=because, at=ctx.now, said=self._evidence.recent_lines(ctx, me))
         ctx.call(self._queue(ctx), self._file_report, player=me.named, report=report)
 

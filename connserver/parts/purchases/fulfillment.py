@@ -21,7 +21,6 @@ from connserver.parts.purchases.kinds import (
     describe,
     digest,
     has_goods,
-    is_upgraded,
 )
 from connserver.parts.purchases.owners import Owners, Status
 from connserver.parts.purchases.refusals import refusal
@@ -267,7 +266,7 @@ class Fulfillment(part.Part):
                 return Result.of(None, refusal("refunded"))
         if me.state in UNPAID:
             return self._update_unpaid(ctx, me, sale)
-        may_be_reversed = sale.refunded < me.refunded and is_upgraded(ctx)
+        may_be_reversed = sale.refunded < me.refunded
         if sale.state == "paid" and (may_be_reversed or (me.is_moved and me.state != "refunded")):
             return self._claim(ctx, me)
         return self.advance(ctx, me)
@@ -390,7 +389,7 @@ class Fulfillment(part.Part):
         return Result({"purchase": purchase})
 
     def _announce(self, ctx: Context, record: PurchaseRecord) -> None:
-        if self._catalog.is_unlock(record) and is_upgraded(ctx):
+        if self._catalog.is_unlock(record):
             product = self._catalog.product_of(record)
             ctx.call(ctx.objects.user(record.player), self._on_unlock, missing_ok=True, product=product)
 

@@ -6,8 +6,7 @@ from copy import deepcopy
 from hashlib import sha256
 from typing import Any, Final, Literal
 
-from connserver import Context, Object, Ref, sensitive
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver import Object, Ref, sensitive
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.purchases.stores import Transaction
@@ -108,11 +107,6 @@ class RefundFeed(TimerOwner):
     sales_until: float = 0.0
     is_quiet: bool = False
     """The store has sold nothing yet. It may not be set up, so its failures are only logged."""
-
-
-def is_upgraded(ctx: Context) -> bool:
-    """Whether all workers know restored unlocks, reversals, unclaimed purchases and refusals."""
-    return ctx.level >= FeatureLevel.RETRIES
 
 
 def has_goods(record: PurchaseRecord) -> bool:

@@ -9,7 +9,7 @@ from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Res
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, new_order_id
 from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, PlacedOrder
-from connserver.parts.purchases.kinds import BOUGHT, UNPAID, PurchaseRecord, is_upgraded
+from connserver.parts.purchases.kinds import BOUGHT, UNPAID, PurchaseRecord
 from connserver.parts.purchases.recovery import Recovery
 from connserver.parts.purchases.throttles import THROTTLE_S, UNPAID_WEIGHT, Throttles
 
@@ -52,7 +52,7 @@ class Orders(part.Part):
         """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
         self._throttles.check(ctx, me)
         entry, buyer = self._catalog.products.get(product), self._catalog.buyer(ctx, me, store)
-        if not (entry and entry.permanent and buyer and is_upgraded(ctx)):
+        if not (entry and entry.permanent and buyer):
             return self._place(ctx, me, store, product, quantity, language)
         unclaimed = self._fulfillment.owners.unclaimed  # the player may have paid for it before a restore
         order = {"store": store, "product": product, "quantity": quantity, "language": language}
@@ -96,7 +96,7 @@ class Orders(part.Part):
         if earlier := earlier or oldest:
             if not self._catalog.takes_orders(earlier.store):
                 raise Refused("order_pending", f"your payment for {product} in {earlier.store} is pending")
-            if replaced or not is_upgraded(ctx) or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
+            if replaced or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
                 reason = f"you have an open order for {earlier.product}; approve it, or order again later"
                 raise Refused("order_pending", reason, retry_after_ms=round(1000 * REPLACE_AFTER_S))
             self._throttles.count(ctx, me, RETRY_WEIGHT)

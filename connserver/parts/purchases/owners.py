@@ -13,7 +13,7 @@ from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, is_own_order
-from connserver.parts.purchases.kinds import PurchaseOwner, is_upgraded, owner_name
+from connserver.parts.purchases.kinds import PurchaseOwner, owner_name
 from connserver.parts.purchases.refunds import RefundFeeds
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Refund, Transaction
@@ -68,7 +68,7 @@ class Owners(part.Part):
             ctx.call(
                 owner, self._on_refund, units=units, reason=news.reason, store=store, refund=asdict(news)
             )
-        elif is_upgraded(ctx):
+        else:
             ctx.call(owner, self._on_sale, store=store, sale=news, receipt=receipt)
 
     def _tell(self, ctx: Context, owner: PurchaseOwner, target: Ref[Object], **options: Any) -> Reply:
@@ -249,7 +249,7 @@ class Owners(part.Part):
             self._tell(ctx, me, me.holder, missing_ok=True)
 
     def _reverse(self, ctx: Context, owner: PurchaseOwner, at: float) -> None:
-        if is_upgraded(ctx) and (owner.is_reversible or not owner.refunded):
+        if owner.is_reversible or not owner.refunded:
             owner.refunded, owner.expected_refund, owner.refund_reason, owner.reversed_at = 0, 0, "", at
             ctx.timer("refund").cancel()
 
@@ -269,7 +269,7 @@ class Owners(part.Part):
                 id=refund["id"],
                 reason=refund["reason"],
             )
-            if refund["reason"] == "chargeback" and refund["buyer"] and me.quantity and is_upgraded(ctx):
+            if refund["reason"] == "chargeback" and refund["buyer"] and me.quantity:
                 units = min(me.refunded, me.quantity)
                 sale = Transaction(id=refund["id"], product=me.product_id, quantity=units, at=ctx.now)
                 me.listed_in = self.unclaimed.list_of(ctx, f"{store} {refund['buyer']}")

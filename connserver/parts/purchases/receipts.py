@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitiv
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment
-from connserver.parts.purchases.kinds import PurchaseRecord, is_upgraded
+from connserver.parts.purchases.kinds import PurchaseRecord
 from connserver.parts.purchases.refusals import Refusals, refusal
 from connserver.parts.purchases.stores import Transaction
 from connserver.parts.purchases.throttles import UNPAID_WEIGHT, Throttles
@@ -40,8 +40,6 @@ class Receipts(part.Part):
 
     def redeem(self, ctx: Context, me: Object, store: str, receipt: str) -> Reply | Result:
         """Answer a client that presents a receipt."""
-        if not is_upgraded(ctx):
-            return self._verify(ctx, me, Result(None), store, receipt)
         return ctx.call(
             me, self._throttles.reserve, then=self._verify, store=store, receipt=sensitive(receipt)
         )
@@ -62,7 +60,7 @@ class Receipts(part.Part):
             return self.refuse(ctx, me, store, result)
         transaction: Any = result.value
         sale = Transaction(**transaction)
-        may_restore = self._may_restore(ctx)
+        may_restore = self._catalog.restores_unlocks
         try:
             if (record := self.find(ctx, me, store, sale, receipt)) is None:
                 self._check_player(ctx, me, store, sale, sandbox=sandbox, may_restore=may_restore)
@@ -102,9 +100,6 @@ class Receipts(part.Part):
             reason = "this purchase was made for another player; sign in as them, or try again later"
             raise Refused("receipt_taken", reason, retry_after_ms=round(1000 * RESERVED_S))
 
-    def _may_restore(self, ctx: Context) -> bool:
-        return self._catalog.restores_unlocks and is_upgraded(ctx)
-
     def _is_unlock(self, store: str, sale: Transaction) -> bool:
         product = self._catalog.store(store).products.get(sale.product)
         return product is not None and self._catalog.products[product].permanent
@@ -132,7 +127,7 @@ class Receipts(part.Part):
             raise ProviderError(
                 f"purchases {self.name}: `not_before` is in the future, so nothing is delivered; correct it"
             )
-        if is_old and not (self._is_unlock(store, sale) and self._may_restore(ctx)):
+        if is_old and not (self._is_unlock(store, sale) and self._catalog.restores_unlocks):
             raise refusal("too_old")
         return self._fulfillment.create(
             ctx,

@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment
-from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, is_upgraded, sale_of
+from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, sale_of
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Transaction
@@ -30,8 +30,6 @@ class Recovery(part.Part):
     @part.hook("collect", "on_join")
     def collect(self, ctx: Context, me: Object) -> None:
         """Ask for the purchases that wait for this player."""
-        if not is_upgraded(ctx):
-            return
         if not all(map(self._catalog.takes_orders, self._catalog.stores)):
             self._read(ctx, self._unclaimed.list_of(ctx, account_token(me.named)), "")
         for store in self._catalog.stores:
@@ -104,7 +102,7 @@ class Recovery(part.Part):
         """Offer an unlock, or what an erased player was still owed, to its buyer's next player."""
         is_paid = record.state == "paid" or (record.state == "pending" and record.is_confirmed)
         is_owed = is_paid and has_goods(record) and not record.held
-        if is_upgraded(ctx) and (is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record))):
+        if is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record)):
             sale = sale_of(record)
             owners = self._fulfillment.owners
             owner = owners.owner_of(ctx, record.store, sale.id)

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from itertools import zip_longest
 from typing import Any, Final
 
-from connserver import Context, Plugin, Refused, Reply, Result
+from connserver import Context, Plugin, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog
-from connserver.parts.purchases.kinds import RefundFeed, is_upgraded
+from connserver.parts.purchases.kinds import RefundFeed
 from connserver.parts.purchases.store_jobs import StoreJobs
 from connserver.parts.purchases.stores import Refund, Transaction
 from connserver.parts.schedules import DAY_S
@@ -45,8 +45,6 @@ class RefundFeeds(part.Part):
         """Let `cs-cluster purchase` look up orders. It finds the stores by the names of these methods."""
 
         def find_order(ctx: Context, me: RefundFeed, order_number: str) -> Reply:
-            if not is_upgraded(ctx):
-                raise Refused("upgrading", "run `cs-cluster upgrade --finish` first")
             self._start(ctx, me, me.named, is_sandbox=False)
             return ctx.background(store.find_order, order_number=order_number)
 
@@ -61,7 +59,7 @@ class RefundFeeds(part.Part):
 
     def probe(self, ctx: Context) -> None:
         """Poll the stores before their first purchases, because a restored backup can be older than those."""
-        if self._catalog.reconciles and is_upgraded(ctx) and not is_dev():
+        if self._catalog.reconciles and not is_dev():
             for name, store in self._stores.items():
                 if store.lists_sales:
                     ctx.call(ctx.objects.named(self.Feed, name), self._start_quietly)
@@ -122,9 +120,14 @@ class RefundFeeds(part.Part):
             self._on_success(ctx, feed)
             return
         job = self._stores[feed.store].refunds
-        options: dict[str, Any] = {"is_quiet": True} if feed.is_quiet else {}  # unknown to an earlier release
         ctx.background(
-            job, then=self._on_page, since=since, until=until, page=page, sandbox=feed.is_sandbox, **options
+            job,
+            then=self._on_page,
+            since=since,
+            until=until,
+            page=page,
+            sandbox=feed.is_sandbox,
+            is_quiet=feed.is_quiet,
         )
 
     @part.internal("refunds-read")
@@ -151,7 +154,7 @@ class RefundFeeds(part.Part):
         return store is not None and store.lists_sales and self._catalog.reconciles and not feed.is_sandbox
 
     def _read_sales(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
-        if self._has_sales(feed) and is_upgraded(ctx):
+        if self._has_sales(feed):
             job = self._stores[feed.store].sales
             ctx.background(job, then=self._on_sales, since=since, until=until, page=page)
         else:

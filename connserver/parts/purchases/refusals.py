@@ -6,7 +6,6 @@ from typing import Final
 
 from connserver import Context, Object, Refused, Result
 from connserver.parts import part
-from connserver.parts.purchases.kinds import is_upgraded
 from connserver.parts.purchases.stores import Transaction
 from connserver.parts.schedules import DAY_S
 
@@ -58,13 +57,12 @@ class Refusals(part.Part):
         same = ctx.objects.where(self.Refusal, **fields, player=me.named)
         if not same:
             ctx.log.warning("a receipt was refused", user=me.ref, **fields, reason=result.reason)
-        if is_upgraded(ctx):
-            entry = same[0] if same else ctx.objects.create(self.Refusal, near=me, player=me.named, **fields)
-            entry.at, entry.reason, entry.count = ctx.now, result.reason[:500], entry.count + 1
-            ctx.timer("end", on=entry).set(self._forget, after_s=KEPT_S)
-            entries = sorted(ctx.objects.where(self.Refusal, player=me.named), key=lambda each: each.at)
-            for oldest in entries[:-MAX_REFUSALS]:
-                ctx.objects.delete(oldest)
+        entry = same[0] if same else ctx.objects.create(self.Refusal, near=me, player=me.named, **fields)
+        entry.at, entry.reason, entry.count = ctx.now, result.reason[:500], entry.count + 1
+        ctx.timer("end", on=entry).set(self._forget, after_s=KEPT_S)
+        entries = sorted(ctx.objects.where(self.Refusal, player=me.named), key=lambda each: each.at)
+        for oldest in entries[:-MAX_REFUSALS]:
+            ctx.objects.delete(oldest)
         return result
 
     @part.internal("forget-refusal")

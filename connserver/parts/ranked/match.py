@@ -13,7 +13,6 @@ from math import inf, isfinite, remainder
 from typing import Any, ClassVar, Final, Literal, TypedDict
 
 from connserver import Context, Member, Object, Ref, Refused, Result, RoomObject, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.board_rows import name_and_picture
 from connserver.parts.ranked.ratings import RatingModel, Skill, places_of
 from connserver.parts.ranked.record import digest
@@ -305,11 +304,8 @@ class RankedMatch(RoomObject):
         ctx.timer("ranked").set(self._close_match, after_s=CLOSE_DELAY_S)
 
     def _request_end(self, ctx: Context) -> None:
-        if ctx.level < FeatureLevel.RETRIES:
-            ctx.call(self, self.end_match, missing_ok=True)
-        else:
-            self.ranked_owes_end = True
-            ctx.call(self, self._run_end_match, then=self._note_end)
+        self.ranked_owes_end = True
+        ctx.call(self, self._run_end_match, then=self._note_end)
 
     def _run_end_match(self, ctx: Context) -> None:
         """If this fails, closing the room repeats it. A parked call would find no members."""

@@ -19,7 +19,6 @@ from statistics import fmean
 from typing import Final
 
 from connserver import Context, Object, Plugin, Refused
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.ordering import is_overtaken
@@ -106,7 +105,7 @@ class Queues(Part):
             me.withdrawn.remove(entrant["search"])
             self._on_drop(ctx, entrant, "party_changed")  # a search that its player cancelled has ended
             return
-        if not me.woke_at and ctx.level >= FeatureLevel.RETRIES:
+        if not me.woke_at:
             me.timer_level = int(ctx.level)  # a new queue, whose players have lost no timers
         tickets = ctx.objects.where(self.Ticket, key=key)
         ticket = (
@@ -146,8 +145,8 @@ class Queues(Part):
             if any(entrant["search"] == search for entrant in ticket.entrants):
                 self._drop(ctx, ticket, outcome)
                 return
-        if ctx.level >= FeatureLevel.RETRIES:  # this call may have overtaken a failed `enqueue`
-            me.withdrawn = [*me.withdrawn, search][-MAX_WITHDRAWN:]
+        # This call may have overtaken a failed `enqueue`.
+        me.withdrawn = [*me.withdrawn, search][-MAX_WITHDRAWN:]
 
     def _update(self, ctx: Context, queue: Queue, ticket: Ticket) -> None:
         if sum(entrant["online"] for entrant in ticket.entrants) < ticket.size:

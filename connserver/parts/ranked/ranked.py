@@ -11,7 +11,6 @@ from math import inf
 from typing import Annotated, Any, Final, TypeVar
 
 from connserver import Bounds, Context, Member, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import ROOM_NAME_CHARS
 from connserver.parts import part
 from connserver.parts.blocks import Blocks
@@ -296,7 +295,7 @@ class Ranked(Part):
         entrant = Entrant(record=record.ref, search=record.search, rating=record.mu, online=online)
         if record.match_value is not None:
             entrant["match_value"] = record.match_value
-        if self._block_lists is not None and ctx.level >= FeatureLevel.RETRIES:
+        if self._block_lists is not None:
             avoided = self._block_lists._newest_pseudonyms(ctx, record.player, self._max_blocks)
             entrant["player"], entrant["avoided"] = (
                 player_id(record.player),
@@ -350,7 +349,7 @@ class Ranked(Part):
 
     def _note_block_change(self, ctx: Context, player: str) -> None:
         record = self._record(ctx, player)
-        if record and record.state == "searching" and ctx.level >= FeatureLevel.RETRIES:
+        if record and record.state == "searching":
             ctx.call(ctx.objects.user(player), self._report_blocks, missing_ok=True)
 
     @part.internal("report-blocks")
@@ -396,7 +395,7 @@ class Ranked(Part):
 
     def _announce_party_change(self, party: RoomObject, ctx: Context, member: Member) -> None:
         change: dict[str, Any] = {"party": party.ref}
-        if ctx.level >= FeatureLevel.RETRIES and not member.is_bot:
+        if not member.is_bot:
             change["users"] = _party_users(ctx)[: MAX_TEAM_SIZE + 1]
         for user in dict.fromkeys(other.user for other in (member, *ctx.room().members())):
             ctx.call(user, self._on_party_changed, missing_ok=True, **change)
@@ -448,8 +447,7 @@ class Ranked(Part):
             self._settle(ctx, me, search, "aborted")
 
     def _restart_probes(self, ctx: Context, queue: Queues.Queue) -> None:
-        if ctx.level >= FeatureLevel.RETRIES:
-            ctx.each(self._Record, self._restart_probe)
+        ctx.each(self._Record, self._restart_probe)
 
     @part.internal("restart-probe")
     def _restart_probe(self, ctx: Context, me: _Record) -> None:

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Any, Final, TypedDict
 
 from connserver import Context, Member, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.part import Part
 from connserver.parts.ranked.match import Seat
@@ -63,7 +62,7 @@ class Rematches(Part):
 
     def open(self, ctx: Context, queue: str, players: Sequence[tuple[Member, Seat]]) -> None:
         """Offer a rematch in which each team has the next team's number."""
-        if not self._rules.limit or ctx.level < FeatureLevel.RETRIES:
+        if not self._rules.limit:
             return
         offer = ctx.objects.create(self.Offer, queue=queue)
         teams = len({seat["team"] for _, seat in players})

@@ -158,7 +158,8 @@ class Boards(Part):
             return epoch
         self.stamps.refresh_profile(ctx, sent_at, place[2])
         if self._is_blank(me):
-            me.tracked, me.timer_level = ctx.level >= FeatureLevel.PRIVACY, int(ctx.level)
+            me.tracked = True
+            me.timer_level = int(ctx.level)
         if self._seasons is not None and not me.season:
             me.season = season
             self.set_timers(ctx, me)
@@ -199,7 +200,7 @@ class Boards(Part):
 
     def may_be_overdue(self, ctx: Context) -> bool:
         """Whether an erasure must look for boards that have outlasted the following season."""
-        return self.awaits_scores(ctx) and ctx.level >= FeatureLevel.RESTORES
+        return self.awaits_scores and ctx.level >= FeatureLevel.RESTORES
 
     def _remove_row(self, ctx: Context, board: Board, key: Key) -> bool:
         """Remove or cancel a row, and return whether it was there."""
@@ -285,17 +286,14 @@ class Boards(Part):
     @part.internal("find-season", create=True)
     def _find_season(self, ctx: Context, me: Board, previous: bool) -> dict[str, Any]:
         """Tell the command line which board to read. It calls this on the board without a season."""
-        self.check_season(ctx, previous=previous)
+        self.check_season(previous=previous)
         self._delete_if_blank(ctx, me)
         return {"board": self.board(ctx, self.season(ctx, previous=previous)).named}
 
-    def check_season(self, ctx: Context, *, previous: bool) -> None:
+    def check_season(self, *, previous: bool) -> None:
         """Raise `Refused` unless players can be removed from this season."""
         if previous and self._seasons is None:
             raise Refused("no_seasons", f"the ranking {self.name} has no seasons")
-        if previous and ctx.level < FeatureLevel.PRIVACY:
-            reason = "this needs the new release on all nodes; run `cs-cluster upgrade --finish` first"
-            raise Refused("upgrading", reason)
 
     @staticmethod
     def _is_blank(board: Board) -> bool:
@@ -312,23 +310,24 @@ class Boards(Part):
         """Schedule the end of a board's season, and the deletion of its unused pages."""
         # A board that has paid without storing `prizes` would pay again if `winners` was raised since.
         if self._seasons is not None and board.season and not board.prizes < 0 <= board.paid:
-            due = self._seasons.end(board.season) + GRACE_S - self._lead_s(ctx, board)
+            due = self._seasons.end(board.season) + GRACE_S - self._lead_s(board)
             ctx.timer("end").set(self._end_season, at=due)
         if board.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
 
-    def awaits_scores(self, ctx: Context) -> bool:
+    @property
+    def awaits_scores(self) -> bool:
         """Whether a season stays open until its failed scores have run."""
-        return self._winners > 0 and ctx.level >= FeatureLevel.UPDATES
+        return self._winners > 0
 
     @part.internal("end")
     def _end_season(self, ctx: Context, me: Board) -> None:
         """Wait for the review and failed scores, pay the prizes, and delete the board a season later."""
         timer, order, expires = ctx.timer("end"), self._order(ctx, me), self._expiry_time(me)
-        if me.paid < 0 and ctx.now < (due := self._prize_time(me) - self._lead_s(ctx, me)):
+        if me.paid < 0 and ctx.now < (due := self._prize_time(me) - self._lead_s(me)):
             timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
             return
-        if me.paid < 0 and self.awaits_scores(ctx) and me.clean_checks < CLEAN_CHECKS:
+        if me.paid < 0 and self.awaits_scores and me.clean_checks < CLEAN_CHECKS:
             assert self._seasons is not None
             steps, end = {**self._score_steps(), self.move: "season"}, self._seasons.end(me.season)
             ctx._find_failed_calls(steps, me.season, end, then=self._on_checked, clean_checks=me.clean_checks)
@@ -346,9 +345,9 @@ class Boards(Part):
         else:
             self._discard_rows(ctx, me)
 
-    def _lead_s(self, ctx: Context, board: Board) -> float:
+    def _lead_s(self, board: Board) -> float:
         """Return how long before the prizes the next search is due, so that they are paid on time."""
-        return (CLEAN_CHECKS - board.clean_checks) * CHECK_INTERVAL_S if self.awaits_scores(ctx) else 0.0
+        return (CLEAN_CHECKS - board.clean_checks) * CHECK_INTERVAL_S if self.awaits_scores else 0.0
 
     @part.internal("scores-checked")
     def _on_checked(self, ctx: Context, me: Board, result: Result, clean_checks: int) -> None:
@@ -392,11 +391,10 @@ class Boards(Part):
         if is_overtaken(ctx, sent_at, me.cleared_at):
             return
         me.epoch += 1
-        if ctx.level >= FeatureLevel.RETRIES:
-            me.cleared_at = sent_at
-            if not self._has_sums:  # a sum changes with each score, and includes those from before the clear
-                me.is_restoring = is_late(ctx, sent_at)
-                self._forget_scores(ctx, me.season, me.epoch)
+        me.cleared_at = sent_at
+        if not self._has_sums:  # a sum changes with each score, and includes those from before the clear
+            me.is_restoring = is_late(ctx, sent_at)
+            self._forget_scores(ctx, me.season, me.epoch)
         self._discard_rows(ctx, me)
 
     def _discard_rows(self, ctx: Context, board: Board) -> None:

@@ -16,7 +16,6 @@ from math import inf, nextafter
 from typing import Any, Final, Literal, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
@@ -29,7 +28,7 @@ from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
 
 ALL_PRIZES: Final = "all"
-"""A prize ID that earlier releases ignore."""
+"""In place of a prize's ID, this restarts the timers of all unpaid prizes."""
 MIN_RETRY_DELAY_S: Final = 60.0
 MAX_RETRY_DELAY_S: Final = 3600.0
 """The delay before a failed prize is sent again doubles from the first to the longest."""
@@ -152,7 +151,7 @@ class Ranking(Part):
 
     def _restart_timers(self, ctx: Context, board: Boards.Board) -> None:
         self._boards.set_timers(ctx, board)
-        if self._prize is not None and ctx.level >= FeatureLevel.PRIVACY:
+        if self._prize is not None:
             ctx.each(self._Standing, self._send_prize, prize_id=ALL_PRIZES, failures=0)
 
     # --- for the game ---
@@ -192,13 +191,12 @@ class Ranking(Part):
         With `previous=True`, remove them from the previous season instead. If its prizes are not paid yet
         (see `review_s`), the players below move up and receive them.
         """
-        self._boards.check_season(ctx, previous=previous)
+        self._boards.check_season(previous=previous)
         ctx.call(self._standing(ctx, player), self._remove_player, previous=previous, sent_at=ctx.now)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players from the current season."""
-        stamp: dict[str, Any] = {"sent_at": ctx.now} if ctx.level >= FeatureLevel.RETRIES else {}
-        ctx.call(self._boards.board(ctx, self._boards.season(ctx)), self._boards.clear, **stamp)
+        ctx.call(self._boards.board(ctx, self._boards.season(ctx)), self._boards.clear, sent_at=ctx.now)
 
     # --- on the user object ---
 
@@ -230,7 +228,6 @@ class Ranking(Part):
     @part.hook("erase", "on_delete")
     def _erase(self, ctx: Context, user: str, temporary: bool) -> None:
         if not temporary:
-            # Earlier releases ignore `erase`, and remove the player from one season.
             ctx.call(self._standing(ctx, user), self._remove_player, erase=True, sent_at=ctx.now)
 
     @part.hook("export", "on_export")
@@ -240,7 +237,7 @@ class Ranking(Part):
     @part.hook("profile-changed", "on_profile")
     def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
-        if shown and ctx.level >= FeatureLevel.PRIVACY:
+        if shown:
             ctx.call(
                 self._standing(ctx, me.named),
                 self._update_profile,
@@ -264,7 +261,7 @@ class Ranking(Part):
     @contextmanager
     def _season_of_score(self, ctx: Context, me: _Standing, sent_at: float) -> Iterator[float]:
         """Yield the season for which a score counts. A standing that has left it is rewound meanwhile."""
-        season = self._boards.season(ctx, at=sent_at if self._boards.awaits_scores(ctx) else 0.0)
+        season = self._boards.season(ctx, at=sent_at if self._boards.awaits_scores else 0.0)
         if season >= me.season:
             yield season
         elif season != self._boards.season(ctx, previous=True, at=me.season):
@@ -297,14 +294,11 @@ class Ranking(Part):
             return
         # The times of a player's keys ascend within a season, by which its board recognizes a former row.
         me.score, me.time = total, max(ctx.now, nextafter(me.time, inf)) if season else ctx.now
-        if ctx.level >= FeatureLevel.RETRIES:
-            me.sent_at = sent_at
-        has_then = ctx.level < FeatureLevel.RETRIES  # without one, a move that fails is parked
+        me.sent_at = sent_at
         ctx.call(
             self._boards.board(ctx, season),
             self._boards.move,
-            then=self._on_moved if has_then else None,
-            has_then=has_then,
+            has_then=False,  # without a `then`, a move that fails is parked
             sent_at=sent_at,
             season=season,
             epoch=me.epoch,
@@ -339,7 +333,7 @@ class Ranking(Part):
         score: int,
         sent_at: float = 0.0,
     ) -> None:
-        """Receive the outcome of a move below `FeatureLevel.RETRIES`."""
+        """The `then` of a move that a release before 0.6.0 has stored."""
         if not result.ok:
             board = self._boards.board(ctx, season)
             row: dict[str, Any] = {"place": place, "score": score, "shown": shown, "picture": picture}
@@ -480,20 +474,14 @@ class Ranking(Part):
     # --- prizes ---
 
     def _award(self, ctx: Context, season: float, player: str, place: int, score: int) -> None:
-        if ctx.level >= FeatureLevel.PRIVACY:
-            standing = self._standing(ctx, player)
-            ctx.call(standing, self._owe_prize, prize_id=f"{season:.0f}", place=place, score=score)
-        elif self._prize is not None:
-            winner = ctx.objects.user(player)
-            ctx.call(
-                winner, self._prize, then=self._on_paid_by_board, player=player, place=place, score=score
-            )
+        standing = self._standing(ctx, player)
+        ctx.call(standing, self._owe_prize, prize_id=f"{season:.0f}", place=place, score=score)
 
     @part.internal("given")
     def _on_paid_by_board(
         self, ctx: Context, me: Object, result: Result, player: str, place: int, score: int
     ) -> None:
-        """Receive the outcome of a prize that a board paid itself, as it does during a rolling upgrade."""
+        """The `then` of a prize that a board of release 0.3.0 has sent directly to its winner."""
         if self._must_retry(ctx, result, player, place):
             timer = ctx.timer(f"prize-{place}")
             timer.set(self._award_again, after_s=MAX_RETRY_DELAY_S, player=player, place=place, score=score)
@@ -507,8 +495,7 @@ class Ranking(Part):
     def _owe_prize(self, ctx: Context, me: _Standing, prize_id: str, place: int, score: int) -> None:
         if me.awarded == prize_id:
             return  # the player has a second row, whose removal is parked
-        if ctx.level >= FeatureLevel.RETRIES:
-            me.awarded = prize_id
+        me.awarded = prize_id
         me.prizes[prize_id] = Prize(place=place, score=score, in_flight=False)
         # Sending is a separate transaction, because it fails if the handler's parameters do not fit.
         ctx.call(me, self._send_prize, missing_ok=True, prize_id=prize_id, failures=0)

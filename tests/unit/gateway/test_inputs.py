@@ -11,7 +11,6 @@ import msgpack
 import pytest
 from websockets.frames import Frame, Opcode
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import GatewayAdvice, RequestKind
 from connserver.cluster.messages.clocks import MAX_SLEW_RATE, ClockReading
 from connserver.protocol.ids import Groups, named_id
@@ -180,16 +179,6 @@ def test_a_worker_that_is_behind_gets_calls_but_no_more_inputs(
     assert [row.kind for row in worker.take()] == [CALL]
     client.data_received(line(world.input()))
     assert [row.kind for row in worker.take()] == [INPUT]
-
-
-def test_inputs_wait_for_the_feature_level(world: Harness) -> None:
-    world.start_worker(0, has_inputs=False)
-    world.gateway.inputs.is_enabled = False
-    client, _ = world.player()
-    for level, expected in ((FeatureLevel.INPUTS - 1, 0), (FeatureLevel.INPUTS, 1)):
-        world.gateway.advised(GatewayAdvice("", "", level=level))
-        client.data_received(line(world.input()))
-        assert len(world.workers[0].take()) == expected
 
 
 def test_a_busy_gateway_forwards_inputs_just_before_their_tick(world: Harness) -> None:

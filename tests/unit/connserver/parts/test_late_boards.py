@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from connserver.admin.players.boards import remove_from_board
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.ranking import boards, order
 from tests.support.late_handlers import catch_up, failing, release_parked
 from tests.support.operator import operator
@@ -14,11 +13,11 @@ from tests.unit.connserver.parts.board_game import Game
 from tests.unit.connserver.parts.every_part import DAY_S, rows
 
 
-def game_that_pays_on_time() -> Game:
-    """During an upgrade, prizes do not wait, so a score can miss its season."""
-    game = Game("sum", has_seasons=True)
-    game.world._cluster.set_level(FeatureLevel.RETRIES)
-    return game
+@pytest.fixture
+def game_that_pays_on_time(monkeypatch: pytest.MonkeyPatch) -> Game:
+    """Before release 0.7.0, prizes did not wait, so a stored score can have missed its season."""
+    monkeypatch.setattr(boards, "CLEAN_CHECKS", 0)
+    return Game("sum", has_seasons=True)
 
 
 @pytest.mark.parametrize(("keep", "step"), [(None, "enter"), ("best", "move")])
@@ -124,8 +123,10 @@ def test_a_worse_score_counts_after_a_clear() -> None:
 
 @pytest.mark.parametrize("pause_s", [0, 1])
 @pytest.mark.parametrize("rival", [1, 11])
-def test_moves_that_miss_the_end_of_a_season_duplicate_nothing(pause_s: float, rival: int) -> None:
-    game = game_that_pays_on_time()
+def test_moves_that_miss_the_end_of_a_season_duplicate_nothing(
+    game_that_pays_on_time: Game, pause_s: float, rival: int
+) -> None:
+    game = game_that_pays_on_time
     game.do("submit", "bob", rival)
     game.do("submit", "ann", 10, pause_s=pause_s)
     with failing(game.world, "b.move"):
@@ -138,8 +139,8 @@ def test_moves_that_miss_the_end_of_a_season_duplicate_nothing(pause_s: float, r
     assert game.previous_names() == ["ann", "bob"]
 
 
-def test_a_removed_player_with_a_parked_move_gets_no_prize() -> None:
-    game = game_that_pays_on_time()
+def test_a_removed_player_with_a_parked_move_gets_no_prize(game_that_pays_on_time: Game) -> None:
+    game = game_that_pays_on_time
     game.do("submit", "bob", 1)
     game.do("submit", "ann", 10)
     game.park("move", "submit", "ann", 1)
@@ -169,8 +170,8 @@ def test_a_late_clear_removes_an_older_score_that_was_late_too() -> None:
     assert rows(game.ann, "b") and not game.final_rows()
 
 
-def test_a_player_whose_last_move_missed_the_season_can_be_removed() -> None:
-    game = game_that_pays_on_time()
+def test_a_player_whose_last_move_missed_the_season_can_be_removed(game_that_pays_on_time: Game) -> None:
+    game = game_that_pays_on_time
     game.do("submit", "ann", 10)
     game.park("move", "submit", "ann", 1)
     game.world.advance(700)
@@ -179,8 +180,8 @@ def test_a_player_whose_last_move_missed_the_season_can_be_removed() -> None:
     assert not game.previous_names()
 
 
-def test_a_late_clear_does_not_let_a_season_pay_again() -> None:
-    game = game_that_pays_on_time()
+def test_a_late_clear_does_not_let_a_season_pay_again(game_that_pays_on_time: Game) -> None:
+    game = game_that_pays_on_time
     game.do("submit", "ann", 1)
     game.park("clear", "clear")
     game.park("move", "submit", "ann", 1)

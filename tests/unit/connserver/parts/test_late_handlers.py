@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.testing import TestWorld
 from tests.support.boards import kinds_that_mention
 from tests.support.idle import skip_time
@@ -22,9 +21,7 @@ def world() -> TestWorld:
 
 
 @score_steps
-@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
-def test_a_late_score_counts_in_its_own_place(world: TestWorld, steps: tuple[str], level: int) -> None:
-    world._cluster.set_level(level)
+def test_a_late_score_counts_in_its_own_place(world: TestWorld, steps: tuple[str]) -> None:
     ann = world.login("ann")
     ann.call("game.score", points=1)
     with failing(world, *steps):

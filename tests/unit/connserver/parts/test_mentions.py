@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import mentions
 from connserver.parts.chat import Channel
 from connserver.parts.mentions import Mentions
@@ -27,10 +27,9 @@ class Town(NamedTuple):
     bob: Client
 
 
-def town(level: int = FeatureLevel.PRIVACY) -> Town:
+def town() -> Town:
     """Ann has left traces everywhere, and is no longer in any channel."""
     world = assembled_world([shared_plugin(social_game)], partitions=3)
-    world._cluster.set_level(level)
     ann = world.login(ANN, roles=["moderator"])
     bob, eve = world.login("bob", roles=["moderator"]), world.login("eve")
     ann.call("profile.set", name="Ann Marlow")
@@ -53,6 +52,15 @@ def town(level: int = FeatureLevel.PRIVACY) -> Town:
     eve.call("blocks.add", name=ANN)
     ann.call("blocks.add", name="eve")
     world.advance(1)
+    return Town(world, ann, bob)
+
+
+def unregistered_town() -> Town:
+    """The town as release 0.3.0 stored it: without mention indexes, and with evidence in the conduct."""
+    with patch.object(Mentions, "register", return_value=None), patch.object(Mentions, "request_backfill"):
+        world, ann, bob = town()
+    world.create("chat-conduct", near=ann, player=ANN, said=["I live in Mill Lane"])
+    assert not world.all("chat-mentions") and not world.all("chat-eraser")
     return Town(world, ann, bob)
 
 
@@ -81,31 +89,9 @@ def test_an_erasure_reaches_every_holder_through_a_crash_at_any_step() -> None:
     world.check()
 
 
-def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_knows() -> None:
-    world, ann, bob = town(FeatureLevel.SPLIT)
-    assert ann.call("blocks.add", name="bob")["code"] == "upgrading"
-    bob.call("game.delete", name=ANN)
-    known = {
-        "chat.post", "chat.accuse", "chat.file", "chat.judge-player", "chat.dismiss-player", "friends.added",
-        "friends.answered", "friends.note", "vanish",
-    }  # fmt: skip
-    internals = {name.removeprefix("game.") for name in world._cluster.plugins.internals}
-    assert {cause.removeprefix("game.") for step in world.steps for cause in step.causes} & internals == known
-    assert not any(
-        kind.endswith(("-mentions", "-eraser", "-activity", "-blocked"))
-        for kind in kinds_containing(world, "")
-    )
-
-    world._cluster.set_level(FeatureLevel.PRIVACY)
-    world.login("next").call("game.erase")
-    world.advance(1)
-    assert_erased(world, bob)
-
-
 @pytest.mark.slow
 def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
-    world, _, bob = town(FeatureLevel.SPLIT)
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+    world, _, bob = unregistered_town()
 
     def erase() -> None:
         bob.call("game.delete", name=ANN)
@@ -117,8 +103,7 @@ def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
 
 
 def test_unregistered_holders_forget_a_player_who_logs_in_again_at_once() -> None:
-    world, ann, bob = town(FeatureLevel.SPLIT)
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+    world, ann, bob = unregistered_town()
     ann.call("game.erase")
     world.login(ANN)
     world.advance(1)
@@ -218,10 +203,9 @@ def test_deleted_channels_and_cases_leave_the_index() -> None:
     world.check()
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
-def test_a_new_name_reaches_channels_that_the_player_has_left(level: int) -> None:
-    world, ann, bob = town(level)
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_a_new_name_reaches_channels_that_the_player_has_left(is_registered: bool) -> None:
+    world, ann, bob = town() if is_registered else unregistered_town()
 
     def rename() -> None:
         ann.call("profile.set", name="Anonymous")
@@ -263,8 +247,7 @@ def test_undo_protects_penalties_and_skips_bookkeeping() -> None:
 
 
 def test_an_export_waits_until_unregistered_holders_are_indexed() -> None:
-    world, ann, _ = town(FeatureLevel.SPLIT)
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+    world, ann, _ = unregistered_town()
     refusal = ann.call("game.export")
     assert (refusal["error"], refusal["retry_after_ms"]) == ("overloaded", 2000)
     for _ in range(2):

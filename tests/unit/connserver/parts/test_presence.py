@@ -304,14 +304,6 @@ def test_a_plugin_edits_friend_lists(world: TestWorld) -> None:
         world._cluster.groups[0].dispatcher.plugins.internal_of("friends.add")
 
 
-def test_nothing_new_is_stored_during_an_upgrade(world: TestWorld) -> None:
-    world._cluster.set_level(FeatureLevel.RETRIES)
-    ann, bob = world.login("ann"), world.login("bob")
-    ann.call("friends.add", name="bob")
-    assert requests(bob) == []
-    assert ann.call("game.pair", name="bob")["code"] == "upgrading"
-
-
 def test_a_stranger_cannot_flood_a_player_with_events(world: TestWorld, monkeypatch) -> None:
     monkeypatch.setattr(presence, "MAX_NOTICES", 2)
     ann, bob = world.login("ann"), world.login("bob")

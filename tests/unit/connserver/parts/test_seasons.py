@@ -14,7 +14,6 @@ from click.testing import CliRunner
 
 from connserver import Context, Object, Plugin, Refused
 from connserver.cli.game_data import boards
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.parts import Leaderboard, Ranking, Schedule
 from connserver.parts.ranking import boards as ranking_boards
@@ -170,25 +169,32 @@ def test_a_mistaken_command_says_why_and_changes_nothing(command: Any, words: An
     assert world.all("week-ranking") == before
 
 
-def test_the_previous_season_is_not_changed_during_an_upgrade() -> None:
-    world = played(shared_plugin(game))
-    world._cluster.set_level(FeatureLevel.SPLIT)
-    assert world.login("admin").call("game.disqualify", player="mallory")["code"] == "upgrading"
-
-
 # --- prizes ---
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
 @pytest.mark.parametrize("error", [KeyError("broken"), Refused("bag_full", retry_after_ms=1000)])
-def test_a_prize_that_fails_is_paid_later(level: FeatureLevel, error: Exception) -> None:
+def test_a_prize_that_fails_is_paid_later(error: Exception) -> None:
     world = played(game([error] * 3, winners=1))
-    world._cluster.set_level(level)
     world.advance(HOUR_S + 90)
     assert prizes(world) == {}
     world.restart(seconds=1)
     world.advance(DAY_S)
     assert prizes(world) == {"mallory": [1]}
+
+
+def test_a_failed_prize_that_an_earlier_release_has_sent_is_paid_later() -> None:
+    plugin = game([KeyError("broken")])
+
+    @plugin.internal
+    def send_directly(ctx: Context, me: Object) -> None:
+        ctx.call(ctx.objects.user("cy"), "game.win", then="game.week.given", player="cy", place=3, score=10)
+
+    world = played(plugin)
+    (board,) = world.all("week-ranking")
+    world.call_object(board, "game.send_directly")
+    assert prizes(world) == {}
+    world.advance(HOUR_S + 1)
+    assert prizes(world) == {"cy": [3]}
 
 
 def test_a_prize_outlives_its_board_and_is_paid_once_despite_crashes() -> None:

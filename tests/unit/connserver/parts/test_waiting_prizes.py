@@ -11,7 +11,6 @@ from connserver.admin.calls import abandon_job, list_parked_calls
 from connserver.admin.players.boards import remove_from_board
 from connserver.cli.game_data import boards
 from connserver.cluster.admin_api.players import EraseUser
-from connserver.cluster.feature_levels import FeatureLevel
 from tests.support.idle import skip_time
 from tests.support.late_handlers import catch_up, failing, release_parked
 from tests.support.operator import operator
@@ -146,14 +145,6 @@ def test_a_parked_score_does_not_replace_the_latest_of_its_season() -> None:
     game.world.advance(700)
     game.do("submit", "ann", 3)
     assert final_prizes(game) == BOB_WINS
-
-
-def test_prizes_are_paid_on_time_during_an_upgrade() -> None:
-    game = bob_leads()
-    game.world._cluster.set_level(FeatureLevel.RETRIES)
-    game.park("reach", "submit", "ann", 10)
-    game.world.advance(700)
-    assert final_prizes(game) == BOB_WINS and rows(game.ann, "b") == [("ann", 10)]
 
 
 def test_prizes_wait_for_a_score_behind_another_retried_call(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -263,7 +263,7 @@ def test_the_worker_is_told_which_clients_read_no_compact_updates() -> None:
     gateway = Gateway()
     plain, compact = Reader(gateway), Reader(gateway, compact=True)
     whole: Any = {"msg": "room.shared", "room": ROOM, "all": True}
-    gateway.output(OutputKind.EVENT, [plain], pack(whole))  # from a worker below FeatureLevel.INPUTS
+    gateway.output(OutputKind.EVENT, [plain], pack(whole))  # a room without `inputs` needs no hint
     for reader in (plain, compact):
         gateway.output(OutputKind.EVENT, [reader], pack({**whole, "inputs": []}))
     assert gateway.hints == [(plain.number, RequestKind.PLAIN_UPDATES, pack({"room": ROOM}))]

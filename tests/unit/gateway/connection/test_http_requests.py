@@ -158,12 +158,6 @@ def test_without_a_worker_the_response_says_when_to_retry() -> None:
     server.turn()
     status, headers, _ = server.answer()
     assert (status, headers["retry-after"]) == (503, "1")
-    earlier = Server(level=1)
-    earlier.send("POST", "/pay", b"x")
-    status, headers, body = earlier.answer()
-    assert (status, headers["retry-after"]) == (503, "1") and b"upgrade --finish" in body
-    earlier.send("GET", "/")
-    assert earlier.answer()[0] == 426
 
 
 # --- files ---

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import FeatureLevel
 from partition.features.administration.objects import delete_object
 from partition.testing import TestWorld
 from tests.support.accounts import (
@@ -41,9 +40,6 @@ def test_deletion_needs_confirmation_and_any_password(world: TestWorld) -> None:
     assert outcome(ask(world, guest, "delete")) == "not_confirmed"
     assert outcome(ask(world, ann, "delete", confirm=True)) == "password"
     assert outcome(ask(world, ann, "delete", confirm=True, password="wrong horse")) == "wrong"
-    world._cluster.set_level(FeatureLevel.SPLIT)
-    assert outcome(ask(world, ann, "delete", confirm=True, password=PASSWORD)) == "upgrading"
-    world._cluster.set_level(FeatureLevel.PRIVACY)
     assert outcome(ask(world, guest, "delete", confirm=True)) == "ok"
     assert list(world.all("player")) == [ann.oid]
 
@@ -70,18 +66,17 @@ def test_a_deleted_account_leaves_nothing_whenever_a_worker_crashes() -> None:
     assert register(world, "annika").call("game.earn")["result"] == 5
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
+@pytest.mark.parametrize("is_old_record", [True, False])
 def test_an_erased_guests_name_leaves_the_accounts_that_its_device_entered(
-    world: TestWorld, level: int
+    world: TestWorld, is_old_record: bool
 ) -> None:
-    world._cluster.set_level(level)
     ann, guest = register(world, "annika"), player_of(key("phone"))
     connect(world, ann, "1")
     enter(world, "phone", "annika")
     connect(world, open_as(world, "phone"), "1")
-    if level < FeatureLevel.PRIVACY:  # the previous release knows devices only by name
-        assert guest in repr(world.all("account-record"))
-        world._cluster.set_level(FeatureLevel.PRIVACY)
+    if is_old_record:  # release 0.3.0 stored devices by name
+        (record,) = world.all("account-record")
+        world.put(record, browsers=[ann.user, guest])
         open_as(world, "annika")
     ask(world, open_as(world, "phone"), "delete", confirm=True)
     assert guest not in repr(world.all("account-record"))

@@ -13,7 +13,6 @@ from connserver.admin.players.moderation import ban_user
 from connserver.admin.players.sessions import all_sessions
 from connserver.admin.players.users import change_roles, get_user, list_users, reset_password
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.parts.accounts.records import Records
 from partition.testing import TestWorld
@@ -176,10 +175,6 @@ def test_a_guests_interrupted_reset_admits_nobody_and_can_be_repeated(world: Tes
 def test_a_reset_says_what_it_cannot_do(world: TestWorld) -> None:
     with pytest.raises(ClusterError, match="is registered as bob, which cannot change"):
         reset_password(operator(world), register(world, "bob").user, account_name="robert")
-    world._cluster.set_level(FeatureLevel.SPLIT)
-    ann = register(world, "ann")
-    reset = reset_password(operator(world), "ann")
-    assert not reset.signed_out and ann.closed and enter(world, "phone", "ann", reset.password) == ann.user
 
 
 def test_operators_see_no_hash_or_salt_at_rest_or_in_transit(world: TestWorld) -> None:

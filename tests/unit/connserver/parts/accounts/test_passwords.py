@@ -8,12 +8,11 @@ from unittest.mock import patch
 import pytest
 
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.parts import passwords
 from connserver.parts.accounts.kinds import device_hash
 from connserver.parts.accounts.records import Records
-from partition.testing import TestWorld
+from partition.testing import Client, TestWorld
 from tests.support.accounts import (
     PASSWORD,
     ask,
@@ -35,6 +34,15 @@ ACCENTS = "a" + "\u0301" * 16_000 + "\u0316" * 16_000
 def stored_name(world: TestWorld) -> dict[str, Any]:
     (name,) = world.all("account-name").values()
     return name
+
+
+def register_with_old_hash(world: TestWorld) -> Client:
+    """Register Ann as release 0.3.0 did, which derived the salt from the name."""
+    with patch("connserver.parts.accounts.password_sign_in.new_scheme", return_value=""):
+        ann = register(world, "ann")
+    old_hash = passwords.hash_password(PASSWORD, passwords.derived_scheme("game ann"))
+    assert stored_name(world)["proof"] == old_hash
+    return ann
 
 
 def test_a_key_opens_its_own_player_only(world: TestWorld) -> None:
@@ -121,15 +129,8 @@ def test_each_hash_has_a_random_salt_and_its_parameters(world: TestWorld) -> Non
 
 
 @pytest.mark.slow
-def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(world: TestWorld) -> None:
-    world._cluster.set_level(FeatureLevel.SPLIT)
-    ann = register(world, "ann")
-    assert enter(world, "phone", "ann") == ann.user and enter(world, "bot", "nobody") == "wrong"
-    assert stored_name(world)["proof"] == passwords.hash_password(
-        PASSWORD, passwords.derived_scheme("game ann")
-    )
-    assert not world.all("account-decoy")
-    world._cluster.set_level(FeatureLevel.PRIVACY)
+def test_old_hashes_are_upgraded_at_sign_in(world: TestWorld) -> None:
+    ann = register_with_old_hash(world)
     assert enter(world, "bot", "ann", NEW) == "wrong" and not stored_name(world)["scheme"]
     replies = []
     tablet = open_as(world, "tablet")
@@ -137,7 +138,7 @@ def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(wo
         lambda: replies.append(tablet.call("account.enter", name="ann", password=PASSWORD))
     ):
         assert outcome(replies[-1]) == ann.user and passwords.is_current(stored_name(world)["scheme"]), step
-    assert enter(world, "console", "ann") == ann.user and can_open(world, "phone", ann.user)
+    assert enter(world, "console", "ann") == ann.user and can_open(world, "ann", ann.user)
 
 
 def test_a_late_upgrade_does_not_restore_a_changed_password(world: TestWorld) -> None:
@@ -223,9 +224,7 @@ def test_no_password_key_or_address_is_logged_or_sent(world: TestWorld) -> None:
         commit(group, turn)
 
     with patch.object(world._cluster, "_commit", record):
-        world._cluster.set_level(FeatureLevel.SPLIT)
-        ann = register(world, "ann")
-        world._cluster.set_level(FeatureLevel.PRIVACY)
+        ann = register_with_old_hash(world)
         enter(world, "phone", "ann", address="203.0.113.7")
         enter(world, "phone", "my horse in the name field", address="203.0.113.7")
         ask(world, ann, "change", old=PASSWORD, new=NEW)

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from connserver import Plugin
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Blocks, Ranked
 from connserver.parts.ranked.matching import Party, Pool
 from partition.testing import Client
@@ -127,14 +126,6 @@ def test_a_reload_turns_blocks_on_and_off() -> None:
     game.world.advance(3)
     assert game.states() == ["playing", "playing", "searching"]
     game.world.check()
-
-
-def test_nothing_new_is_stored_during_an_upgrade() -> None:
-    game = Game(respects_blocks=True, rematches=1)
-    game.world._cluster.set_level(FeatureLevel.CLUSTER_TIME)
-    block(game.players[0], "p1")
-    game.win(game.players[0], game.start())
-    assert not game.world.all("ranked-offer")
 
 
 @pytest.mark.parametrize(("teams", "size"), [(2, 1), (4, 1), (2, 5)])

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from openskill.models import BradleyTerryFull
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.ranked.ratings import RatingModel
 from partition.features.administration.objects import put_object
 from partition.testing import TestWorld
@@ -378,15 +377,13 @@ def test_a_failing_on_back_still_counts_as_a_return() -> None:
     assert ann.shared(room)["away"] == {}
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
-def test_a_failing_on_leave_forfeits_at_once_and_only_once(level: int) -> None:
+def test_a_failing_on_leave_forfeits_at_once_and_only_once() -> None:
     game = Game()
-    game.world._cluster.set_level(level)
     room = game.start()
     game.failing = {"on_leave"}
     game.players[0].call("room.leave", room=room)
     assert game.records() == [LOST, WON]
-    assert bool(game.world.parked) == (level >= FeatureLevel.RETRIES)
+    assert game.world.parked
     game.failing.clear()
     catch_up(game.world)
     assert game.records() == [LOST, WON] and len(game.logged("end")) == 1
