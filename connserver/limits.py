@@ -340,8 +340,6 @@ PLUGIN_FILES = 512
 """Files of one plugin: code and small tables. Assets must be served by other means."""
 PLUGIN_BYTES = 128 << 20
 """Size of all unpacked files of one plugin: about as many CSV maps as fit PLUGIN_PACKED_BYTES."""
-EARLIER_PLUGIN_BYTES = 32 << 20
-"""PLUGIN_BYTES below feature level 7, while a release with this limit may still have to load the plugin."""
 PLUGIN_PACKED_BYTES = 3 << 20
 """Compressed code of one plugin version: it is sent in one message between gossip processes."""
 PLUGIN_PART_BYTES = 768 << 10

@@ -25,7 +25,7 @@ from connserver.cluster.admin_api.objects import (
     ParkedCall,
     RetryCall,
 )
-from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable, Unsupported
+from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable
 from connserver.protocol.ids import format_oid, parse_oid
 from connserver.protocol.records import field
 
@@ -88,13 +88,10 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
     """List all parked and discarded calls. Fails if a group does not answer, so no list is incomplete."""
     listed = ParkedCalls([])
     for group in admin.groups:
-        rows = list(admin.rows(ListParkedCalls(group=group)))
-        with suppress(Unsupported):  # the upgrade is unfinished
-            rows += (row for row in admin.rows(ListParkedCalls(group=group, discarded=True)) if row.discarded)
-        for row in rows:
-            (listed.discarded if row.discarded else listed.calls).append(
-                GroupCall(**asdict(row), group=group)
-            )
+        for row in admin.rows(ListParkedCalls(group=group)):
+            listed.calls.append(GroupCall(**asdict(row), group=group))
+        for row in admin.rows(ListParkedCalls(group=group, discarded=True)):
+            listed.discarded.append(GroupCall(**asdict(row), group=group))
     return listed
 
 
@@ -136,9 +133,8 @@ def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
     """Give up parked work or a waiting job. Whatever awaits it receives an error."""
     number = parse_oid(call)
     oid, group = format_oid(number), admin.groups.of(number)
-    with suppress(Unsupported):  # the upgrade is unfinished
-        if admin.call(CancelJobs(group=group, oids=[oid])).cancelled:
-            return AbandonedJob(oid)
+    if admin.call(CancelJobs(group=group, oids=[oid])).cancelled:
+        return AbandonedJob(oid)
     try:
         admin.call(AbandonJob(group=group, oid=oid))
     except NotFound as error:

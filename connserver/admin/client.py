@@ -21,7 +21,6 @@ from connserver.admin.operator_log import OperatorLog
 from connserver.admin.polling import Clock, attempts
 from connserver.admin.roles import OPERATOR, Operator, login_name
 from connserver.cluster.admin_api.base import Page, Request, RunsOn
-from connserver.cluster.admin_api.plugins import STILL_CHECKING
 from connserver.cluster.admin_api.status import ListRoutes, describe_operation
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import AdminReply, AdminRequest
@@ -248,8 +247,6 @@ def _is_unicode(text: str) -> bool:
 def error_of(reply: AdminReply) -> ClusterError:
     """Return the exception for a failed request."""
     error_type = _ERROR_TYPES.get(reply.code, ClusterError) if reply.code else _type_by_text(reply.error)
-    if error_type is Retryable and reply.error.startswith(STILL_CHECKING):
-        error_type = StillChecking  # workers use the codes of release 0.6.0 until its upgrade is finished
     return error_type(reply.error)
 
 

@@ -14,8 +14,6 @@ from connserver.admin.client import Admin, is_starting_or_running
 from connserver.admin.polling import Waiting, attempts, follow
 from connserver.cluster.admin_api.base import Request
 from connserver.cluster.admin_api.status import GetStatus, OperationStatus, Status, describe_operation
-from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.release import release
 from connserver.errors import ClusterError
 
 POLL_INTERVAL_S: Final = 0.2
@@ -52,16 +50,6 @@ def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
             break
         admin.disconnect()
     raise last_error
-
-
-def refuse_previous_release(status: Status) -> None:
-    """Raise ClusterError if this host may run 0.3.0, which neither lists nor finishes operations."""
-    version = next((node.version for node in status.nodes if node.name == status.answered_by), "")
-    if status.level < FeatureLevel.INPUTS and version != release():
-        raise ClusterError(
-            f"this host runs version {version}, but this command is version {release()}: use the cs-cluster "
-            "of that version, or run `cs-cluster upgrade` first"
-        )
 
 
 def follow_operations(

@@ -13,7 +13,7 @@ from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes
-from connserver.errors import ClusterError, Unsupported
+from connserver.errors import ClusterError
 from connserver.runtime.log_files import LogFields, read_incidents
 
 SEARCH_TIMEOUT_S: Final = 3.0
@@ -85,8 +85,7 @@ def _ask_other_machines(admin: Admin, incident: str, limit: int) -> tuple[list[L
             try:
                 lines += _ask(admin, ReadIncidents(group_on[node.name], node.name, incident, limit))
             except ClusterError as error:
-                is_older = isinstance(error, Unsupported)
-                missing.append(f"{node.name}: {'an earlier release cannot be asked' if is_older else error}")
+                missing.append(f"{node.name}: {error}")
         if incident and lines:
             break
     return lines, missing

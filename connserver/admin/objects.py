@@ -25,7 +25,7 @@ from connserver.cluster.admin_api.objects import (
     TransientFields,
 )
 from connserver.cluster.admin_api.status import GetWorkerUsage
-from connserver.errors import ClusterError, FeatureOff, NotFound, Unsupported
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
 from connserver.protocol.names import RESET_PASSWORD
 
@@ -113,10 +113,7 @@ def stored_kind(admin: Admin, oid: str) -> str:
 @operation("object.transients", VIEWER, Effect.READS)
 def get_transients(admin: Admin, oid: Name) -> TransientFields:
     """Read the current values of an object's fast and transient fields."""
-    try:
-        return admin.call(GetTransients(group=admin.groups.of(parse_oid(oid)), oid=oid))
-    except Unsupported:
-        raise FeatureOff("fast fields are shown once all nodes have been upgraded") from None
+    return admin.call(GetTransients(group=admin.groups.of(parse_oid(oid)), oid=oid))
 
 
 @operation("object.list", VIEWER, Effect.READS)

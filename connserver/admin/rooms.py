@@ -50,7 +50,7 @@ def get_room(admin: Admin, room: Name) -> Room:
     name = stored_room_name(admin, room)
     group = admin.groups.of(room_id(name))
     for row in admin.rows(ListRooms(group=group, room=name)):
-        if row.room == name:  # an earlier release ignores `room` and lists all rooms
+        if row.room == name:
             return Room(**asdict(row), group=group)
     raise NotFound(f"there is no room {name}")
 

@@ -22,6 +22,11 @@ NEVER_GUESSING: Final = frozenset({"bench", "dev", "down", "drill", "reset", "re
 """Commands that a developer types in a game's directory, and that must not hit a service from a wrong one."""
 ONLY_IN_PLACE: Final = NEVER_GUESSING - {"dev"}
 """Commands that do not use a parent directory's cluster.toml either. `dev` cannot harm a running cluster."""
+FOR_ANY_RELEASE: Final = frozenset(
+    {"backup", "check", "down", "dump", "logs", "status", "upgrade"}  # what an operator needs to upgrade
+    | {"client", "dev", "install", "keygen", "reset", "send", "service", "test", "types", "up"}
+)
+"""Commands that are allowed while the cluster runs at a feature level that this release has retired."""
 
 
 def _is_missing(path: Path) -> bool:
@@ -80,7 +85,8 @@ def load(
 ) -> ClusterConfig:
     """Load the configuration that the flags and environment select. Raises ConfigError with all its faults.
 
-    `developer` holds the overrides of `dev`. For `text`, see `load_cluster`.
+    `developer` holds the overrides of `dev`. For `text`, see `load_cluster`. Raises ClusterError if the
+    running cluster is too old for the command.
     """
     from connserver.config import Overrides, load_cluster
 
@@ -95,7 +101,44 @@ def load(
         developer=developer,
         recalls_node=recalls_node,
     )
-    return load_cluster(Path(path), flags=flags, text=text)
+    config = load_cluster(Path(path), flags=flags, text=text)
+    if context.find_root().invoked_subcommand not in FOR_ANY_RELEASE:
+        _refuse_retired_level(config)
+    return config
+
+
+def _refuse_retired_level(config: ClusterConfig) -> None:
+    """Raise ClusterError if an older release still runs here, below the level that all operations assume."""
+    from connserver.cluster.feature_levels import OLDEST, stored_feature_level
+
+    folder = config.local.state_dir / config.cluster.name
+    try:
+        stored_level = stored_feature_level(folder / node.name for node in config.host_nodes)
+    except OSError:
+        return  # the command reports an unreadable state directory, if it needs one
+    if stored_level is None or stored_level >= OLDEST:
+        return  # the usual case, which costs no request
+    running_level = _running_level(config)
+    if running_level is None or running_level >= OLDEST:
+        return
+    raise ClusterError(
+        "the cluster still runs an older release of ConnServer, which this command cannot manage. Use that "
+        "release's cs-cluster, or see `cs-cluster upgrade --dry-run` for the way to upgrade. `status`, "
+        "`logs`, `backup` and `down` work with any release"
+    )
+
+
+def _running_level(config: ClusterConfig) -> int | None:
+    """Return the active feature level, or None if no node listens here. Raises ClusterError."""
+    from connserver.admin.client import Admin, listens
+    from connserver.cluster.admin_api.status import GetStatus
+    from connserver.config import Locations
+
+    locations = Locations(config)
+    if not any(listens(locations.gossip_endpoint(node.name)) for node in config.host_nodes):
+        return None
+    with Admin(config, locations, lazy=True) as cluster:
+        return cluster.call(GetStatus()).level
 
 
 def admin(context: click.Context) -> Admin:

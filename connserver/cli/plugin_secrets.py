@@ -70,11 +70,10 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
       cs-cluster secret set PAY_SECRET
       cs-cluster secret set APP_STORE_KEY --file AuthKey.p8
     """
-    from connserver.admin.plugins.plugin_secrets import require_feature_level, set_secret
+    from connserver.admin.plugins.plugin_secrets import set_secret
     from connserver.cli.secret_input import read_secret
 
     with admin(context) as cluster, TerminalProgress() as progress:
-        require_feature_level(cluster, name)
         value = read_secret(name, file)
         result = set_secret(cluster, name, value=value, show=progress.show, warn=partial(echo, err=True))
     if as_json:

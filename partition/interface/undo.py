@@ -18,7 +18,6 @@ from partition.features.undo.reversal import MergeRules, other_differences, reve
 from partition.features.undo.steps import (
     ZONE_FIELDS,
     context_of,
-    intermediate_state,
     undone_actions,
     without_zone,
 )
@@ -38,7 +37,6 @@ __all__ = [
     "Reversal",
     "context_of",
     "erasing_actions",
-    "intermediate_state",
     "other_differences",
     "reversed_in",
     "reversed_tiles",

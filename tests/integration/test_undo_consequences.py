@@ -12,7 +12,6 @@ from connserver.admin.objects import delete_object
 from connserver.admin.undo import selection
 from connserver.admin.undo.plan import Options
 from connserver.cli.game_data.undo import describe_result, print_plan
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.scaffold import Game, scaffold
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
@@ -125,9 +124,7 @@ def test_a_walk_belongs_to_its_player_after_a_disconnect(wilds):
     assert wilds.undo().startswith("done") and world.tile("props", *fence)
 
 
-def test_a_tree_that_is_due_to_regrow_returns_during_an_upgrade(wilds):
-    for group in wilds.world._cluster.groups:
-        group.dispatcher.level = FeatureLevel.CLUSTER_TIME
+def test_a_tree_that_is_due_to_regrow_returns(wilds):
     wilds.undos.execute(wilds.undos.plan("griefer", wilds.since))
     wilds.undos.execute(wilds.undos.plan("owner", wilds.since - timedelta(hours=1)))
     assert wilds.world.tile("props", *TREE) and not wilds.world.all("stump")
@@ -345,18 +342,3 @@ def test_the_use_of_a_door_that_stays_is_neither_undone_nor_listed(site):
     spawn = site.plan().undone[-1][0].action
     plan = site.plan(Options(excluded=frozenset({spawn})))
     assert [kept.cause for kept in plan.stays] == ["excluded"] and not plan.objects
-
-
-def test_an_unfinished_upgrade_is_named_instead_of_saying_done(site):
-    for group in site.world._cluster.groups:
-        group.dispatcher.level = FeatureLevel.CLUSTER_TIME
-    site.act(site.ann, "build", 28)
-    site.spawn(site.mal, "Fire", (30, 11), columns=[])
-    site.spawn(site.mal, "Sprinkler", (33, 12))
-    site.world.advance(2)
-    plan = site.plan()
-    site.undos.execute(plan)
-    assert kinds(site) == ["sprinkler"]
-    assert all("upgrade --finish" in line for line in (plan.stays[0].reason, plan.remaining[0]))
-    with pytest.raises(ClusterError, match="upgrade --finish"):
-        site.undos.plan_area(site.since)

@@ -10,7 +10,6 @@ from connserver.admin.undo import execution
 from connserver.admin.undo.plan import UNFINISHED
 from connserver.cluster.admin_api.objects import ListUndos
 from connserver.cluster.admin_api.players import CloseRoom
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import named_id, parse_oid
@@ -287,16 +286,6 @@ def test_an_interrupted_command_says_that_the_undo_goes_on(game):
         pytest.raises(KeyboardInterrupt, match="completes it or changes nothing"),
     ):
         game.undos.execute(plan)
-    assert (game.result(), game.gold(game.ann, game.bob)) == (("done", ""), [10, 10])
-
-
-def test_an_undo_holds_no_loans_until_an_upgrade_is_finished(game):
-    game.ann.call("market.take", other=game.bob, amount=2)
-    for group in game.world._cluster.groups:
-        group.dispatcher.level = FeatureLevel.CLUSTER_TIME
-    with game.world.hold(1):
-        game.begin_undo(game.plan())
-        assert game.gold(game.ann, game.bob) == [10, 8] and not game.world._cluster.groups[0].store.lent
     assert (game.result(), game.gold(game.ann, game.bob)) == (("done", ""), [10, 10])
 
 

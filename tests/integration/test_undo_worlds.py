@@ -13,7 +13,6 @@ from connserver.admin.undo.plan import Options
 from connserver.admin.undo.summary import summarize
 from connserver.cli.game_data.undo import MAX_ROWS, print_plan
 from connserver.cluster.admin_api.players import EraseUser
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.world import TileMap
@@ -155,12 +154,6 @@ def test_the_history_of_an_avatar_spans_its_removal(site, postgres):
         states = [fields_of(change.after) for change in history.last_changes(parse_oid(oid), 50)[0]]
     expected = [WOOD, 20, 21, 22, 23, None, WOOD, 24, 25, 26, 27, None, WOOD]
     assert [state and state["wood"] for state in states] == expected
-
-
-def test_entities_stay_until_an_upgrade_is_finished(site):
-    site.put_chest(site.mal, (20, 10), 3)
-    site.world._cluster.groups[1].dispatcher.level = FeatureLevel.INPUTS
-    assert "upgrade --finish" in site.plan().stays[0].reason
 
 
 # --- tiles ---

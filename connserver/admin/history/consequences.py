@@ -194,18 +194,8 @@ class _Search:
         timer = fields_of(history.stored_image(end.oid)) or {}
         entity = history.entity(timer.get("target", 0))
         creator = found.created.get(entity.oid) if entity else None
-        spreads = (
-            creator is not None and creator not in self._given and history.declarations.has_undo_transactions
-        )
+        spreads = creator is not None and creator not in self._given
         if not (end.idle_runs or timer.get("every_s") or is_set_again or spreads):
-            return
-        if self._for_undo and not history.declarations.has_undo_transactions:
-            # A run between the plan and its execution would fail the whole undo.
-            if end.idle_runs or row.action not in self._given:
-                found.unfollowed[found.roots[row.action]] = (
-                    "has set a timer that still repeats, which undo covers after "
-                    "`cs-cluster upgrade --finish`"
-                )
             return
         if (newest := next(history.stored_changes(end.oid), None)) is None:
             return

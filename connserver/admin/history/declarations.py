@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from connserver.admin.players.part_kinds import PURCHASE_FIELDS
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
+from connserver.errors import ClusterError
 from connserver.world.places import split_place
 from partition.interface.objects import USER, Masking
 
@@ -20,17 +21,13 @@ class Declarations:
     """The declarations of all groups.
 
     `kinds` has the `schema`, `defaults` and `undo` policy of each kind. `payment_handlers` names the methods
-    and HTTP routes that begin a payment. `outdated_groups` run a release that reports only schemas and
-    defaults. For the other fields, see `KindDetails`.
+    and HTTP routes that begin a payment. For the other fields, see `KindDetails`.
     """
 
     kinds: dict[str, DeclaredKind] = field(default_factory=dict)
     user_kinds: set[str] = field(default_factory=lambda: {USER})
     payment_handlers: set[str] = field(default_factory=set)
     masking: Masking = field(default_factory=Masking)
-    outdated_groups: list[int] = field(default_factory=list)
-    follows_entities: bool = True
-    has_undo_transactions: bool = True
     has_payment_stamps: bool = True
     instance_kinds: set[str] = field(default_factory=set)
     maps_with_floors: dict[str, list[str]] = field(default_factory=dict)
@@ -44,10 +41,7 @@ class Declarations:
             details = declared.details
             merged.kinds |= declared.kinds
             if details is None:
-                merged.outdated_groups.append(group)
-                continue
-            merged.follows_entities &= details.follows_entities
-            merged.has_undo_transactions &= details.has_undo_transactions
+                raise ClusterError(f"group {group} runs a release that is too old; upgrade it first")
             merged.has_payment_stamps &= details.has_payment_stamps
             merged.instance_kinds.update(details.instance_kinds)
             merged.maps_with_floors |= details.maps_with_floors

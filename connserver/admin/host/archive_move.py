@@ -28,9 +28,7 @@ from connserver.admin.polling import attempts
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.recovery import GroupArchive, InspectReplica, Pending
 from connserver.cluster.admin_api.topology import ReplaceArchive
-from connserver.cluster.feature_levels import FeatureLevel, refuse_unfinished
 from connserver.cluster.messages import OperationRecord
-from connserver.cluster.states import LIVING
 from connserver.config import ClusterConfig
 from connserver.config.editing import with_values
 from connserver.config.shared import shared_text, with_shared
@@ -114,25 +112,18 @@ def check_move(admin: Admin, dsn: str, *, refills: bool = False) -> str:
     running = [*read_settings(admin.locations.cluster_dir).values()]
     if running[0].local.open_login:
         raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
-    status, was_embedded = read_snapshot(admin).status, is_embedded(admin)
+    read_snapshot(admin)  # raises an error unless this host's nodes answer
+    was_embedded = is_embedded(admin)
     if not was_embedded and not refills:
         raise ClusterError(
             "this cluster does not use the embedded PostgreSQL, and its database works for at least one "
             "node. To move between other servers, use PostgreSQL's replication, or `cs-cluster backup` and "
             "`up --from`. To give up a database that is beyond repair, stop its server first"
         )
-    if refills and any(
-        node.state in LIVING and 0 < node.level < FeatureLevel.UPDATES for node in status.nodes
-    ):
-        raise ClusterError(
-            "some nodes run an earlier version, which cannot replace a lost database. Keep them running, and "
-            "create an empty database at the old address"
-        )
     if was_embedded and admin.config.local.secrets.dsn_file is not None:
         raise ClusterError(
             "local.toml or CS_DSN_FILE names a DSN file, which would override the move; remove that"
         )
-    refuse_unfinished(status.level)
     require_database(dsn, "move", admin.locations.owner)
     if fault := storage_problem(admin.config, dsn).fault:
         raise ClusterError(fault)

@@ -32,7 +32,6 @@ from connserver.cluster.admin_api.topology import (
     ProposeSettings,
     ReportSettingsFile,
 )
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.states import GONE
 from connserver.config import is_one_machine
 from connserver.config.active_settings import stored_settings
@@ -166,16 +165,12 @@ def plan_change(
     )
 
 
-def _require_shareable(running: Mapping[str, ClusterConfig], level: int) -> None:
+def _require_shareable(running: Mapping[str, ClusterConfig]) -> None:
     """Raise ClusterError unless several machines can use the embedded PostgreSQL."""
     if any(config.storage.dsn_file for config in running.values()):
         raise ClusterError(
             "dsn_file is no longer set, but only a restore returns to the embedded PostgreSQL; set it again. "
             "Nothing was changed"
-        )
-    if level < FeatureLevel.UPDATES:
-        raise ClusterError(
-            "several machines can share the embedded PostgreSQL after `cs-cluster upgrade --finish`"
         )
 
 
@@ -189,7 +184,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     folder, number = admin.locations.cluster_dir, change.replaces
     running = read_settings(folder)
     if change.config.shares_embedded:
-        _require_shareable(running, before.status.level)
+        _require_shareable(running)
     new_files = existing_secrets(change.config).difference(*map(existing_secrets, running.values()))
     require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`

@@ -17,7 +17,6 @@ from connserver.admin.nodes.node_list import NodeList
 from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.feature_levels import FeatureLevel, refuse_unfinished
 from connserver.cluster.outage import refuse_needed_node
 from connserver.config import Endpoint, is_one_machine, node_ports, ranges
 from connserver.config.differences import listed
@@ -86,14 +85,8 @@ def _checked_nodes(admin: Admin, replaces: str, callbacks: Callbacks) -> NodeLis
     """Refuse an invitation that no machine could use."""
     nodes = NodeList(admin, callbacks.load_config)
     active = nodes.active
-    refuse_unfinished(nodes.status.level)
     if active.local.open_login:
         raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
-    if not (active.storage.dsn or active.storage.dsn_file) and nodes.status.level < FeatureLevel.UPDATES:
-        raise ClusterError(
-            "the embedded PostgreSQL serves other machines only once the upgrade to this version is "
-            "finished; run `cs-cluster upgrade --finish`"
-        )
     names = [node.name for node in active.nodes]
     if replaces and replaces not in names:
         raise ClusterError(f"there is no node {replaces}; the nodes are {', '.join(names)}")

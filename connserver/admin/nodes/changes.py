@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow_operations, refuse_previous_release
+from connserver.admin.following import follow_operations
 from connserver.admin.host.checks.prerequisites import few_nodes
 from connserver.admin.host.settings_file import ConfigLoader, FileState
 from connserver.admin.nodes.forecast import forecast_from
@@ -22,7 +22,6 @@ from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import history_warning, live_nodes
 from connserver.cluster.admin_api.status import OperationStatus, Status
-from connserver.cluster.feature_levels import refuse_unfinished
 from connserver.cluster.outage import refuse_needed_node
 from connserver.cluster.release import release
 from connserver.config import Endpoint, NodeConfig, node_ports, ranges
@@ -145,7 +144,6 @@ class _NodeChange:
         self._list = NodeList(admin, callbacks.load_config)
         self._status = self._list.status
         self._groups = len(self._status.groups)
-        refuse_unfinished(self._status.level)
         self._active = {node.name: node for node in self._list.active.nodes}
         self._written = {node.name: node for node in self._list.file.nodes}
         self._nodes = dict(self._active)
@@ -182,7 +180,6 @@ class _NodeChange:
             raise ClusterError(f"{name} runs on this machine: run this command on another one")
         if name in self._active:
             refuse_needed_node(self._status, name)
-        refuse_previous_release(self._status)
         self._removed = name
         if name in self._active and self._needs_draining():
             self._nodes[name] = replace(self._nodes[name], leaving=True, removing=True)

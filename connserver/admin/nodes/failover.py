@@ -18,7 +18,6 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.admin_api.topology import HandOff, SpreadGroups
 from connserver.cluster.capacity import preferred_primaries
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, Retryable
 from connserver.limits import PLUGIN_CHECK_S
 from connserver.system import IMPORT_TIME_FACTOR
@@ -168,8 +167,6 @@ def _wait_for_new_primary(admin: Admin, group: int, old_primary: str) -> Route:
 def _spread_groups(admin: Admin, progress: Progress) -> list[ReplicaMove]:
     """Spread the replicas evenly across the nodes, and wait until all have moved."""
     before = admin.call(GetStatus())
-    if before.level < FeatureLevel.RECONFIGURATION:  # replicas cannot move until the upgrade is finished
-        return []
     admin.call(SpreadGroups())
     after = follow_operations(admin, lambda each: each.kind == "move", progress.say)
     return [

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow_operations, refuse_previous_release
+from connserver.admin.following import follow_operations
 from connserver.admin.nodes.group_ports import next_ports
 from connserver.admin.nodes.pauses import SplitPause
 from connserver.admin.operations import Effect, Group, Progress, operation
@@ -23,7 +23,6 @@ from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.status import GetStatus, Status, describe_operation
 from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit
-from connserver.cluster.feature_levels import FeatureLevel, refuse_unfinished
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups
 
@@ -73,7 +72,7 @@ def split_group(
     pause = SplitPause(admin, group, new)
 
     def is_served(status: Status) -> bool:
-        # A primary of release 0.3.0 does not say that it has split, so `poll` may not have asked both.
+        # `poll` also succeeds before the split, while one group serves both halves.
         return pause.poll() and len(status.groups) > new and status.groups[new].state == "ready"
 
     follow_operations(
@@ -97,7 +96,7 @@ def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[Sp
             "nothing was changed: another command split a group concurrently; see `cs-cluster status`"
         )
     call_when_free(admin, ReserveSplit(group=0, firsts=list(after.firsts)))
-    # The cluster would do this itself, unless group 0's primary runs 0.3.0, which reports no reservation.
+    # The cluster would do this itself, but only once group 0's primary has reported the reservation.
     with suppress(ClusterError):
         admin.call(PrepareGroup(firsts=list(after.firsts)))
     return new
@@ -105,8 +104,6 @@ def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[Sp
 
 def refuse_split(status: Status, group: int) -> None:
     """Raise ClusterError if the cluster could not finish a split of this group."""
-    refuse_unfinished(status.level, FeatureLevel.SPLIT)
-    refuse_previous_release(status)
     if absent := [name for name in status.groups[group].replicas if name not in live_nodes(status)]:
         raise ClusterError(
             f"a split needs all nodes of group {group}, and {absent[0]} is not running: start or replace it"

@@ -20,7 +20,7 @@ from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import StoredObject
 from connserver.cluster.admin_api.worlds import ListZones
 from connserver.config.active_settings import active_config
-from connserver.errors import ClusterError, NotFound, Unsupported
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import named_id, parse_oid
 
 if TYPE_CHECKING:
@@ -85,9 +85,7 @@ def show_user(admin: Admin, user: Name) -> PlayerDetails:
     try:
         return _read_details(admin, player)
     except ClusterError as error:
-        # Moderators must still reach the player's page during an upgrade, or while another group is down.
-        is_older = isinstance(error, Unsupported)
-        problem = "the player's group runs an earlier release" if is_older else str(error)
+        # Moderators must still reach the player's page while another group is down.
         return PlayerDetails(
             player=player,
             name_conflicts=[],
@@ -96,7 +94,7 @@ def show_user(admin: Admin, user: Name) -> PlayerDetails:
             has_paid=False,
             purchases=[],
             avatars=[],
-            problem=problem,
+            problem=str(error),
         )
 
 

@@ -143,7 +143,7 @@ def _set_in_part(admin: Admin, part: str, user: str, order: GameFields) -> GameV
         # An erased user who had a penalty or an open case has left a remnant, to which a tombstone points.
         kind, name = f"{part_name(part)}-{TOMBSTONE}", format_oid(named_id("user", user))
         if part not in find_parts(admin, admin.group_of(kind, name), FIND_REMNANT):
-            raise  # that group runs release 0.3.0, which leaves no remnants
+            raise  # the tombstone's group does not run this part
         remnant = parse_oid(call_named(admin, kind, name, f"{part}.{FIND_REMNANT}", {})["result"])
         return call_method(admin, remnant, f"{part}.{JUDGE_REMNANT}", {"name": user, "order": order})
 

@@ -15,14 +15,12 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from msgspec.structs import replace
-
 from connserver.admin.client import Admin
 from connserver.admin.players.accounts import find_account
 from connserver.admin.players.part_kinds import PartKinds, read_player_objects
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.objects import ListObjects, ObjectPage, StoredObject
-from connserver.errors import ClusterError, Unsupported
+from connserver.errors import ClusterError
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.names import GUEST_PREFIX, default_display_name, folded, search_form
 
@@ -72,11 +70,14 @@ class NameScan:
 
     def page(self, admin: Admin, after: str) -> ObjectPage:
         """Return a page of candidates."""
-        request = ListObjects(kind=self.kind, search=self.search, after=after, limit=ADMIN_ROWS)
-        try:
-            return admin.call(replace(request, ignore_accents=self.ignore_accents))
-        except Unsupported:
-            return admin.call(request)  # an earlier release has answered
+        request = ListObjects(
+            kind=self.kind,
+            search=self.search,
+            after=after,
+            limit=ADMIN_ROWS,
+            ignore_accents=self.ignore_accents,
+        )
+        return admin.call(request)
 
     def rows(self, admin: Admin) -> Iterator[StoredObject]:
         """Yield all candidates."""
@@ -116,7 +117,7 @@ def _read_guest(stored: StoredObject) -> tuple[str, str]:
 def read_names(admin: Admin, kinds: PartKinds, users: Collection[str]) -> dict[str, PlayerNames]:
     """Return the names of these login names. Chosen names are missing if a group cannot answer."""
     accounts, shown = dict[str, str](), dict[str, str]()
-    with suppress(ClusterError):  # such as a worker of an earlier release
+    with suppress(ClusterError):
         objects = read_player_objects(admin, users, [*kinds.account_records, *kinds.cards])
         if kinds.cards:
             shown = {user: default_display_name(user) for user in users if user.startswith(GUEST_PREFIX)}

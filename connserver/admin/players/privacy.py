@@ -16,8 +16,6 @@ from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import CallMethodIfExists
 from connserver.cluster.admin_api.players import ERASURE_PHASES, EraseUser, Erasure, ListErasures
-from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 
@@ -70,10 +68,6 @@ def export_user(admin: Admin, user: Name) -> Export:
     from partition.interface.exports import COLLECT, value_of
 
     oid = named_id("user", require_user(admin, identify_user(admin, user)).user)
-    if admin.call(GetStatus()).level < FeatureLevel.PRIVACY:
-        raise ClusterError(
-            "users cannot be exported during an upgrade: run `cs-cluster upgrade --finish` first"
-        )
     collected = parse_reply(admin.read(lambda: call_method(admin, oid, COLLECT, {})), _Collected)
     for call in collected.pending:
         collected.export.data[call.section][call.key] = value_of(

@@ -111,7 +111,7 @@ def _look_up(admin: Admin, shop: str, store: str, order: str) -> Any:
 
 def _shops(admin: Admin) -> list[str]:
     if not (shops := find_parts(admin, 0, "read-unclaimed")):
-        raise ClusterError("no attached plugin has a `Purchases` with `stores`, or an upgrade is unfinished")
+        raise ClusterError("no attached plugin has a `Purchases` with `stores`")
     return shops
 
 

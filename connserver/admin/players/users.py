@@ -70,7 +70,7 @@ class GrantedRoles(AdminRecord):
 
 
 class NewPassword(AdminRecord):
-    """A password that an operator has reset. Devices cannot be `signed_out` until an upgrade is finished."""
+    """A password that an operator has reset. `signed_out` says that no device is logged in any more."""
 
     user: str
     account: str
@@ -87,7 +87,7 @@ class ApiKey(AdminRecord):
 
 class _ResetReply(AdminRecord):
     password: str
-    signed_out: bool = False  # an earlier release does not send it
+    signed_out: bool = False  # a game's copy of an old `Accounts` does not send it
 
 
 # --- finding users ---

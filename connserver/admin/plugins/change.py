@@ -53,14 +53,11 @@ from connserver.cluster.admin_api.plugins import (
     PreloadPluginChange,
 )
 from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OUTCOME_UNKNOWN, ClusterError, DeliversAgain, OutcomeUnknown, Retryable
-from connserver.limits import EARLIER_PLUGIN_BYTES
 from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
 from connserver.plugin.reset_fields import ResetField, distinct
-from connserver.plugin.retention import room_retention
 from connserver.protocol.ids import Groups, object_id
 
 CRASH_LOOP_TIMEOUT_S: Final = 45.0
@@ -100,7 +97,7 @@ class Change:
         )
 
     def approved_request(self, group: int, plan: PluginPlan) -> ChangePlugin:
-        """Return the request with the operator's consent, which workers up to release 0.6.0 would reject."""
+        """Return the request with the operator's consent, which only a primary that tests values needs."""
         accepted = (ALL_HARM, *self.accepted) if self.allow_harm else self.accepted
         return replace(self.request(group, plan.revision), accepted=accepted if plan.tests_values else ())
 
@@ -183,7 +180,6 @@ def roll_out(
     before the switch, and refuse it if they lack the memory, but the import may crash one of them.
     """
     started_at, group_count = admin.clock.monotonic(), len(admin.groups)
-    _check_size(admin, change)
     if change.action == "rollback":
         _wait_for_primaries(admin, groups, show)
     skipped = _groups_with_change(admin, change, groups)
@@ -301,14 +297,7 @@ def _doubts(plans: Iterable[PluginPlan], impacts: Iterable[Impact]) -> list[str]
 
 
 def _impacts(plans: Iterable[PluginPlan]) -> list[Impact]:
-    impacts: list[Impact] = []
-    for plan in plans:
-        if plan.impacts is not None:
-            impacts += [Impact(**asdict(row)) for row in plan.impacts]
-            continue
-        for kind, old, new in plan.shorter_kept_s:
-            impacts.append(room_retention(kind, new).lowered_from(old, 0, is_partial=True))
-    return totals(impacts)
+    return totals([Impact(**asdict(row)) for plan in plans for row in plan.impacts or ()])
 
 
 def _invisible_fields(plans: Iterable[PluginPlan]) -> list[InvisibleField]:
@@ -316,16 +305,6 @@ def _invisible_fields(plans: Iterable[PluginPlan]) -> list[InvisibleField]:
 
 
 # --- checking ---
-
-
-def _check_size(admin: Admin, change: Change) -> None:
-    """Refuse a package that the previous release cannot unpack, while the cluster can still return to it."""
-    size = change.package.size if change.package else 0
-    if size > EARLIER_PLUGIN_BYTES and admin.call(GetStatus()).level < FeatureLevel.CLUSTER_TIME:
-        raise ClusterError(
-            f"{change.folder}: its files have {size} bytes, and the previous release loads at most "
-            f"{EARLIER_PLUGIN_BYTES}; run `cs-cluster upgrade --finish` first{UNCHANGED}"
-        )
 
 
 def _groups_with_change(admin: Admin, change: Change, groups: Sequence[int]) -> list[int]:
@@ -475,7 +454,7 @@ def _announce(
 
 def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: Callable[[str], None]) -> None:
     """Have each worker of a group import the new version, and stop at the first that cannot."""
-    if change.action == "detach" or admin.call(GetStatus()).level < FeatureLevel.CLUSTER_TIME:
+    if change.action == "detach":
         return
     arguments = asdict(change.approved_request(group, plan))
     loaded: set[tuple[str, int]] = set()
@@ -503,7 +482,7 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
             )
         where += f" on {worker.node}"
         request = PreloadPluginChange(node=worker.node, **arguments)
-        if worker.node != route_of(admin, group).node:  # a backup tests no values, and may run release 0.6.0
+        if worker.node != route_of(admin, group).node:  # a backup tests no values
             request = replace(request, accepted=())
         before_sending(f"loading the new version in {where}")
         try:

@@ -18,8 +18,6 @@ from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
-from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import ClusterConfig, Locations, is_one_machine
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 
@@ -31,15 +29,6 @@ class SecretChanged(AdminRecord):
 
     name: str
     groups: int
-
-
-def require_feature_level(admin: Admin, name: str) -> None:
-    """Raise ClusterError if the cluster cannot store secrets yet. Call it before prompting for a value."""
-    if admin.call(GetStatus()).level < FeatureLevel.PRIVACY:
-        raise ClusterError(
-            "secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`. Until "
-            f"then, plugins get the environment variable {name} of `cs-cluster up`"
-        )
 
 
 @operation("secret.set", OPERATOR, Effect.CHANGES, in_console=False)

@@ -164,7 +164,7 @@ class _Recording:
     def _attach(self, group: int, name: str, pid: int) -> Sampler:
         with suppress(AccessDenied):
             return self._start_sampler(name, pid)
-        with suppress(ClusterError):  # the worker of an earlier release does not know this request
+        with suppress(ClusterError):  # the second attempt then explains the denial
             self._admin.call(AllowProfiler(group=group, worker_pid=pid, profiler_pid=os.getpid()))
         try:
             return self._start_sampler(name, pid)

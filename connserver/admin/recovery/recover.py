@@ -30,7 +30,6 @@ from connserver.cluster.admin_api.recovery import (
     TakeArchive,
 )
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.outage import find_outage
 from connserver.errors import ClusterError
 
@@ -110,12 +109,11 @@ def recover(
         admin, survey, groups, node=node, from_archive=from_archive, newest=newest, is_foreign=is_foreign
     )
     status = admin.call(GetStatus())
-    can_lend = status.level >= FeatureLevel.CLUSTER_TIME
     if not sources:
         _require_game(admin, warn)
         # An earlier run may have ended before it released the loans.
-        return _release_loans(admin, Recovered(groups=[]), warn) if can_lend else Recovered(groups=[])
-    plan = RecoveryPlan(sources, owner, rewind, can_lend and not rewind.is_consistent)
+        return _release_loans(admin, Recovered(groups=[]), warn)
+    plan = RecoveryPlan(sources, owner, rewind, can_tear_transactions=not rewind.is_consistent)
     approve(plan)
     if is_foreign or plan.replaced_groups or plan.rewind.rewinds:
         _take_archive(admin, plan)
@@ -124,7 +122,9 @@ def recover(
         # From another node's cache, the next command would take a superseded log for the current one.
         admin.clock.sleep(ARCHIVE_CACHE_S)
     result = _begin_eras(admin, sources)
-    return _release_loans(admin, result, warn) if can_lend and not rewind.rewinds else result
+    if rewind.rewinds:
+        return result
+    return _release_loans(admin, result, warn)
 
 
 def _require_game(admin: Admin, warn: Callable[[str], None]) -> None:

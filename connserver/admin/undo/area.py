@@ -42,8 +42,6 @@ Square: TypeAlias = tuple[int, int, int]
 def plan_area(admin: Admin, area: DescribeArea, since: datetime, options: Options) -> Plan:
     """Plan to restore the tiles and entities of an area as they were at `since`."""
     with open_history(admin, consistent=True) as history:
-        if not history.declarations.has_undo_transactions:
-            raise ClusterError("an area can be restored after `cs-cluster upgrade --finish`")
         selection = Selection(admin, history, options)  # which refuses while another undo runs
         layout = admin.call(area)
         history.require_since(history.groups, since)

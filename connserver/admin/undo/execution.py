@@ -32,11 +32,12 @@ from partition.interface.undo import (
     ZONE_FIELDS,
     Reversal,
     context_of,
-    intermediate_state,
     other_differences,
     stamp_id,
 )
 
+UNDO_GROUP: Final = 0
+"""An undo is stored in the first partition, which no split moves to another group."""
 DAY_S: Final = 86_400
 RESULT_TIMEOUT_S: Final = 60.0
 """An undo that takes longer continues in the cluster."""
@@ -66,7 +67,6 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     has_entities = any(each.entity for each in plan.objects)
     with open_history(admin, consistent=has_entities) as history:
         _check_still_valid(history, plan)
-        is_transaction = history.declarations.has_undo_transactions
         # Visiting each entity's home first would send the whole undo back and forth between the groups.
         steps = [
             replace(step, oid=history.body_of(step.entity)) if step.entity else step
@@ -76,25 +76,22 @@ def execute(admin: Admin, plan: Plan) -> UUID:
             steps = [_with_payment_stamp(history, step) for step in steps]
     # An entity's timers are taken before it is removed, and given after it is restored.
     steps.sort(key=lambda step: (step.oid, step.kind != TIMER))
-    reversals = _checked_reversals(
-        [replace(step, common=None) for step in steps] if is_transaction else steps
-    )
+    reversals = _checked_reversals(steps)
     now = time.time()
     undo = UUID(int=new_action(now, SystemRandom()))
-    first_oid = 0 if is_transaction else steps[0].oid
     request = BeginUndo(
-        group=admin.groups.of(first_oid),
+        group=UNDO_GROUP,
         action=undo.bytes,
         until=now + history.days * DAY_S,
         # A restore reverses only parts of actions, which can still be undone for the players afterwards.
         actions=[] if plan.area else [changes[0].action.bytes for changes in plan.undone],
         reversals=reversals,
         operator=admin.operator.name,
-        is_transaction=is_transaction,
+        is_transaction=True,
     )
     try:
         admin.call(request)
-        _wait_for_result(admin, undo, first_oid)
+        _wait_for_result(admin, undo)
         plan.remaining += _recheck(admin, plan)
     except KeyboardInterrupt as interrupt:
         interrupt.add_note(
@@ -112,7 +109,7 @@ def list_undos(admin: Admin) -> list[UndoState]:
 
 def check_size(plan: Plan) -> None:
     """Raise ClusterError if a plan is too large to be executed."""
-    _checked_reversals([replace(reversal_of(each), common=None, payment_stamp=0) for each in plan.objects])
+    _checked_reversals([replace(reversal_of(each), payment_stamp=0) for each in plan.objects])
 
 
 def _checked_reversals(steps: list[Reversal]) -> list[ObjectReversal]:
@@ -173,10 +170,9 @@ def _was_used(history: HistoryReader, undo: ObjectUndo) -> bool:
     return not set(undo.volatile or ()).isdisjoint(volatile_paths(undo, by_players))
 
 
-def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
+def _wait_for_result(admin: Admin, undo: UUID) -> None:
     def find_finished() -> UndoState | None:
-        # The undo is stored beside `first_oid`, which a split can move to another group meanwhile.
-        states = admin.rows(ListUndos(group=admin.groups.of(first_oid)))
+        states = admin.rows(ListUndos(group=UNDO_GROUP))
         finished = (state for state in states if (state.state == "done" or state.state == "refused"))
         return next((state for state in finished if state.action == undo.bytes), None)
 
@@ -229,7 +225,7 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
         schema=image.schema,
         name=name,
         present=_copy(present),
-        common=_copy(intermediate_state(present, target, rules)),
+        common=None,
         target=_copy(target),
         context=context,
         counters=tuple(sorted(rules.counters)),

@@ -496,8 +496,6 @@ class _Planner:
             raise Conflict("would return to a deleted user, and be deleted too")
 
     def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
-        if not self._declarations.follows_entities:
-            raise Conflict("is an entity, which undo covers after `cs-cluster upgrade --finish`")
         if before is None or after is None:
             fields, event = after or before or {}, "spawned" if after else "removed"
             if is_avatar_state(fields):

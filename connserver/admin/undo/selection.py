@@ -114,9 +114,7 @@ class Selection:
                 restores=self.restores,
             )
         )
-        if not history.declarations.has_undo_transactions:
-            plan.remaining += _unrecorded_acts(changes, found)
-        elif live := ties.live_roots(plan):
+        if live := ties.live_roots(plan):
             plan.objects = ties.with_volatile(plan)
             removed = {each.image.oid for each in plan.objects if each.after is None}
             plan.recheck = lambda _, later: _late_consequences(later, live, found, removed)
@@ -139,15 +137,6 @@ class Selection:
         return sorted(latest.values(), key=lambda change: change.at)[-MAX_LISTED_OTHERS:]
 
 
-def _unrecorded_acts(changes: list[Change], found: Consequences) -> list[str]:
-    kinds = sorted({change.kind for change in changes if change.oid in found.active})
-    return [
-        f"What the spawned {kind} did by itself, as in `think`, stays. The history records that only after "
-        "`cs-cluster upgrade --finish`; then restore the area."
-        for kind in kinds
-    ]
-
-
 def _late_consequences(
     history: HistoryReader, roots: set[UUID], known: Consequences, removed: set[int]
 ) -> list[str]:
@@ -164,11 +153,6 @@ def _late_consequences(
 
 
 def _check_request(history: HistoryReader, options: Options) -> None:
-    if groups := history.declarations.outdated_groups:
-        raise ClusterError(
-            f"group {groups[0]} runs an earlier release, which cannot protect payments and credentials from "
-            "an undo; upgrade the remaining nodes first"
-        )
     for action in options.excluded:
         if not history.has_action(action):
             raise ClusterError(f"--except: the history has no action {action}; copy the id from the plan")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
@@ -34,7 +33,6 @@ from connserver.cli.output import (
 from connserver.cli.screen import as_typed
 from connserver.cli.vocabulary import hidden_alias, yes_option
 from connserver.cluster.admin_api.objects import JobRow
-from connserver.errors import Unsupported
 from connserver.limits import DISCARDED_PER_METHOD
 from connserver.protocol.ids import parse_oid
 
@@ -121,14 +119,12 @@ def list_calls_command(context: click.Context, waiting: bool, job: str, user: st
       cs-cluster parked list
       cs-cluster parked list --waiting
     """
-    has_waiting = False
     with admin(context) as cluster:
         if waiting or job or user:
             _print_waiting(list(iterate_jobs(cluster, job, user)), as_json)
             return
         parked = list_parked_calls(cluster)
-        with suppress(Unsupported):  # the upgrade is unfinished
-            has_waiting = not as_json and any(row.state != "running" for row in iterate_jobs(cluster))
+        has_waiting = not as_json and any(row.state != "running" for row in iterate_jobs(cluster))
     if as_json:
         print_json(parked)
         return

@@ -177,8 +177,8 @@ def reset_password_command(
         reset = reset_password(cluster, name, keep_identities, account_name)
     if not reset.signed_out:
         echo(
-            "warning: the player's devices can still log in, because the cluster's upgrade is not finished; "
-            "reset the password again after `cs-cluster upgrade --finish`",
+            "warning: the player's devices can still log in, because the game's own copy of `Accounts` "
+            "does not sign them out",
             err=True,
         )
     if as_json:

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from connserver.admin.history.declarations import Declarations
-from connserver.admin.undo.execution import reversal_of
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.plan import Options, plan_undo
 from connserver.cluster.admin_api.objects import DeclaredKind
@@ -22,6 +21,7 @@ from partition.kernel.handlers.causes import new_action
 from partition.kernel.waiting.loans import StoredLoan
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.trade import GOLD, THINGS, Kill, Trade
+from tests.support.former_undo import two_phase_reversal
 
 REQUEST_RETRY_S = 0.3
 """The operator repeats the request after this time, because its answer may be lost."""
@@ -54,7 +54,7 @@ class UndoneTrade(Trade):
             "action": new_action(world.now, Random(1)).to_bytes(16, "big"),
             "until": UNTIL,
             "actions": [rows[0].action.bytes for rows in plan.undone],
-            "reversals": [asdict(reversal_of(state)) for state in plan.objects],
+            "reversals": [asdict(two_phase_reversal(state)) for state in plan.objects],
             "is_transaction": self._is_transaction,
         }
         group = GroupId(archive.groups.of(0 if self._is_transaction else arguments["reversals"][0]["oid"]))

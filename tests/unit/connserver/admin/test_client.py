@@ -117,7 +117,6 @@ def test_a_worker_reads_every_field_of_a_reversal() -> None:
         ("any text", "retryable", Retryable),
         (TRY_AGAIN, "outcome_unknown", OutcomeUnknown),
         ("any text", "still_checking", StillChecking),
-        ("still checking: 1 of 2 objects", "retryable", StillChecking),
         ("any text", "delivers_again", DeliversAgain),
         ("`verify` would deliver their purchases (shop) again", "", DeliversAgain),
         (f"refused: the shop is closed, {TRY_AGAIN}", ClusterError.code, ClusterError),

@@ -46,7 +46,7 @@ class Machines:
             return SimpleNamespace(nodes=[SimpleNamespace(name=name, state=states[name]) for name in nodes])
         assert isinstance(request, ReadIncidents)
         if request.node == "n5":
-            raise error_of(AdminReply(1, None, "unknown command 'node.incidents'; known: status"))
+            raise error_of(AdminReply(1, None, "no reply"))
         return self._readers[request.node].read(request, time.monotonic())
 
 
@@ -59,7 +59,7 @@ def admin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 def test_the_newest_incidents_of_all_machines_are_listed_once(admin: Any) -> None:
     listed = list_incidents.function(admin, 4)
     assert [each.incident for each in listed.incidents] == ["n2-5", "n1-4", "n2-3", "n2-2"]
-    assert listed.missing == ["n4 is dead", "n5: an earlier release cannot be asked"]
+    assert listed.missing == ["n4 is dead", "n5: no reply"]
 
 
 def test_the_list_names_the_exception_however_long_its_message_is(admin: Any) -> None:

@@ -15,7 +15,7 @@ from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.recovery import GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.admin_api.topology import SpreadGroups
 from connserver.errors import ClusterError, Retryable
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
@@ -27,7 +27,7 @@ class FakeCluster(FakeAdmin):
     def __init__(self) -> None:
         super().__init__()
         self.received: list[tuple[str, dict[str, Any]]] = []
-        self.routes = [to_document(route(number)) for number in range(3)]
+        self.routes = [to_document(route(number, first_partition=number)) for number in range(3)]
         self.logs = {name: replica_log(name) for name in NODES}
         self.states = dict.fromkeys(NODES, "alive")
         self.archive: dict[str, Any] = {
@@ -41,7 +41,6 @@ class FakeCluster(FakeAdmin):
             "behind_s": 0.0,
             "groups": 3,
         }
-        self.level = FeatureLevel.FIRST
         self.on: dict[str, Callable[..., Any]] = {}
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
@@ -55,9 +54,11 @@ class FakeCluster(FakeAdmin):
             return {"routes": self.routes, "version": 1}
         if command == "status":
             groups = [group_status(row["group"], state=row["state"], since=(1, 0)) for row in self.routes]
-            return cluster_status(
-                nodes=[node_status(*node) for node in self.states.items()], groups=groups, level=self.level
-            )
+            return cluster_status(nodes=[node_status(*node) for node in self.states.items()], groups=groups)
+        if command == SpreadGroups.command.name:
+            return {}
+        if command == "worker.recall":
+            return GroupLoans(0.0, 0, 0, [])
         if command == "worker.usage":
             return WorkerUsage(0, 0, 0, 0, 0, {}, {})
         if command == "recover.world":
@@ -226,9 +227,7 @@ class TestRecover:
     def test_orphaned_loans_are_released_if_all_groups_are_served(
         self, lost: FakeCluster, other: str
     ) -> None:
-        lost.level, lost.routes[2]["state"] = FeatureLevel.CLUSTER_TIME, other
-        for row in lost.routes:
-            row["first_partition"] = row["group"]
+        lost.routes[2]["state"] = other
         orphans = {0: [OrphanedLoan("07", "shop.buy", "08")]}
         lost.on["worker.recall"] = lambda group, cutoff, release=False: GroupLoans(
             1.0, 0, 0, orphans.pop(group, []) if release else []

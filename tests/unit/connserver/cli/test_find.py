@@ -8,7 +8,9 @@ import click
 import pytest
 
 from connserver.cli.find import load
+from connserver.cluster.feature_levels import LEVEL_FILE, OLDEST
 from connserver.errors import ClusterError
+from tests.support.status import cluster_status
 
 
 @pytest.fixture(autouse=True)
@@ -38,6 +40,30 @@ def test_a_harmful_command_only_names_the_game(command: str, game: Path) -> None
     with pytest.raises(ClusterError) as refusal:
         load(context_of(command))
     assert f"run this command in {game}" in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("command", "running_level", "is_refused"),
+    [
+        *((command, OLDEST - 1, True) for command in ("plugin", "undo", "node", "apply", "restore")),
+        *((command, OLDEST - 1, False) for command in ("status", "backup", "down", "upgrade")),
+        ("plugin", OLDEST, False),
+        ("restore", None, False),
+    ],
+)
+def test_a_running_cluster_at_a_retired_level_allows_only_some_commands(
+    game: Path, monkeypatch: pytest.MonkeyPatch, command: str, running_level: int | None, is_refused: bool
+) -> None:
+    monkeypatch.chdir(game)
+    (node := game / "state/vale/n1").mkdir(parents=True)
+    (node / LEVEL_FILE).write_text(f'{{"level": {OLDEST - 1}}}')
+    monkeypatch.setattr("connserver.admin.client.listens", lambda endpoint: running_level is not None)
+    monkeypatch.setattr("connserver.admin.client.Admin.call", lambda *_: cluster_status(level=running_level))
+    if is_refused:
+        with pytest.raises(ClusterError, match="still runs an older release"):
+            load(context_of(command))
+    else:
+        assert load(context_of(command)).cluster.name == "vale"
 
 
 def test_a_named_file_is_not_searched_for() -> None:

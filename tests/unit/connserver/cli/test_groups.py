@@ -18,7 +18,6 @@ from connserver.admin.nodes.groups import groups_after_split
 from connserver.cli import groups as commands
 from connserver.cluster.admin_api.status import OperationStatus, RoutingTable, Status, WorkerUsage
 from connserver.cluster.admin_api.topology import SPLIT_STEP
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups, even_groups
@@ -96,7 +95,6 @@ class Cluster(FakeAdmin):
             "split", f"group {self.source}", self.step, 4, "working", self.blocked, ""
         )
         status = cluster_status(
-            level=FeatureLevel.SPLIT,
             nodes=[self.node],
             groups=[group_status(group, ["n1"]) for group in self.layout],
             operations=[operation] if self.step else [],
@@ -171,15 +169,9 @@ def test_the_command_gives_up_on_a_blocked_split(cluster: Cluster, monkeypatch: 
     assert "(waiting: PostgreSQL is down). The operation continues" in str(split("--yes").exception)
 
 
-@pytest.mark.parametrize(
-    ("change", "words"),
-    [({"state": "dead"}, "n1 is not running"), ({"version": "0.1.0+old"}, "run `cs-cluster upgrade` first")],
-)
-def test_a_split_that_the_cluster_could_not_finish_does_not_start(
-    cluster: Cluster, change: dict[str, str], words: str
-) -> None:
-    cluster.node = replace(cluster.node, **change)
-    assert words in str(split("--yes").exception) and not cluster.step
+def test_a_split_that_the_cluster_could_not_finish_does_not_start(cluster: Cluster) -> None:
+    cluster.node = replace(cluster.node, state="dead")
+    assert "n1 is not running" in str(split("--yes").exception) and not cluster.step
 
 
 def test_a_reservation_without_a_reply_is_retried(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

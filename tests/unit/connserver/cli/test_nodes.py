@@ -16,7 +16,7 @@ from click.testing import CliRunner, Result
 from connserver.cli import group, nodes
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import OperationStatus
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.shared import changes, digest_of, nodes_in, removing_in, shared_text, without_node_in
@@ -222,22 +222,6 @@ def test_what_is_refused_leaves_the_file_as_it_was(
     done = world.run(*arguments, "--yes")
     assert done.exception is not None and words in str(done.exception)
     assert world.file.read_text() == before and not world.applied
-
-
-@pytest.mark.parametrize(
-    "words", [("add", "n4", "10.77.0.14"), ("remove", "n3"), ("replace", "n3", "n4", "h")]
-)
-def test_during_an_upgrade_the_nodes_stay(world: World, words: tuple[str, ...]) -> None:
-    world.level = FeatureLevel.FIRST
-    done = world.run(*words, "--yes")
-    assert isinstance(done.exception, ClusterError) and not world.applied
-    assert "then `cs-cluster upgrade --finish`" in str(done.exception)
-
-
-def test_a_removal_that_the_running_release_would_not_finish_is_refused(world: World) -> None:
-    world.level = FeatureLevel.SPLIT
-    assert "run `cs-cluster upgrade` first" in str(world.run("remove", "n3", "--yes").exception)
-    assert not world.applied
 
 
 def test_a_command_waits_while_its_node_restarts(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

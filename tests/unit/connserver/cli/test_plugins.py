@@ -110,12 +110,6 @@ def test_the_console_and_dev_need_consent_too(deleting: PluginCluster) -> None:
     assert roll_back_plugin(deleting, "toys", yes=True).deletes == ["It deletes 4 farms."]
 
 
-def test_workers_of_the_previous_release_cannot_count_rooms(deleting: PluginCluster) -> None:
-    deleting.plan_extras = {"shorter_kept_s": [["match", 86400.0, 600.0]]}
-    with pytest.raises(ClusterError, match="match from 86400 to 600 deletes an unknown number of rooms"):
-        roll_back_plugin(deleting, "toys")
-
-
 def test_check_neither_approves_a_deletion_nor_advises_a_reload(deleting: PluginCluster) -> None:
     verdict, deletion = CliRunner().invoke(plugins.plugin_command, "check toys next").stdout.splitlines()
     assert "deletes stored data" in verdict and deletion == "It deletes 4 farms."

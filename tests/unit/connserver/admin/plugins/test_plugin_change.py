@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from connserver.admin.plugins.change import Change, parse_groups, roll_out
 from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, DeliversAgain, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
@@ -92,11 +91,9 @@ def test_every_live_worker_imports_a_version_before_the_first_switch_and_backups
     assert [command for command, _, _ in cluster.requests[-2:]] == [SWITCH, SWITCH]
 
 
-def test_nothing_is_preloaded_by_a_dry_run_or_during_an_upgrade() -> None:
+def test_nothing_is_preloaded_by_a_dry_run() -> None:
     cluster = PluginCluster(toys="d")
     roll_out(cluster, ROLLBACK, BOTH_GROUPS, dry_run=True)
-    cluster.level = FeatureLevel.INPUTS
-    roll_out(cluster, ROLLBACK, BOTH_GROUPS)
     assert not preloads(cluster)
 
 
@@ -143,14 +140,6 @@ def test_a_warning_of_several_groups_is_reported_once() -> None:
     cluster = PluginCluster(toys="d")
     cluster.plan_extras = {"warnings": ["nothing is solid"]}
     assert roll_out(cluster, DETACH, BOTH_GROUPS).warnings == ["nothing is solid"]
-
-
-def test_a_plugin_too_large_for_the_previous_release_waits_for_the_upgrade() -> None:
-    cluster = PluginCluster()
-    cluster.level = FeatureLevel.INPUTS
-    roll_out(cluster, Change(action="attach", package=Package("d", b"", 32 << 20)), BOTH_GROUPS)
-    with pytest.raises(ClusterError, match="upgrade --finish"):
-        roll_out(cluster, Change(action="attach", package=Package("d", b"", 33 << 20)), BOTH_GROUPS)
 
 
 def test_dead_nodes_are_ignored() -> None:

@@ -21,13 +21,13 @@ import pytest
 
 from connserver.admin.history.change import Change
 from connserver.admin.history.declarations import Declarations
-from connserver.admin.undo.execution import reversal_of
 from connserver.admin.undo.payments import Payments
 from connserver.admin.undo.plan import Options, plan_undo
 from connserver.cluster.admin_api.objects import DeclaredKind
 from connserver.cluster.messages import Image
 from partition.features.undo.links import Conflict
 from partition.features.undo.steps import Expectation, Step
+from tests.support.former_undo import two_phase_reversal
 
 State = dict[str, Any]
 SEEDS = 150
@@ -217,7 +217,7 @@ def test_no_undo_breaks_an_invariant(name: str) -> None:
         plan = plan_undo(chosen, table, declarations, Options(), Payments())
         for undoing in plan.objects:
             assert undoing.after is not None and table.game.holds(dict(undoing.after)), seed
-            step = reversal_of(undoing)
+            step = two_phase_reversal(undoing)
             expectation = Expectation(step.present, step.target, step.context or {}, False, {})
             table.play(random.randrange(3))
             with suppress(Conflict):

@@ -174,22 +174,6 @@ def test_a_search_ignores_accents_but_a_command_does_not(world: TestWorld) -> No
         get_user(operator(world), "lucia")
 
 
-def test_an_earlier_release_still_finds_a_display_name(
-    world: TestWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    shown, call = shown_as(open_as(world, "b"), "Sharky"), WorldAdmin.call
-
-    def call_earlier_release(admin: WorldAdmin, request: Any, **options: Any) -> Any:
-        if "ignore_accents" in request.arguments():
-            raise error_of(
-                AdminReply(1, None, "unknown argument 'ignore_accents'; this command takes kind, search")
-            )
-        return call(admin, request, **options)
-
-    monkeypatch.setattr(WorldAdmin, "call", call_earlier_release)
-    assert get_user(operator(world), "sharky").user == shown.user
-
-
 def test_a_player_is_shown_with_penalties_identities_and_purchases(world: TestWorld) -> None:
     ann, bob = shown_as(register(world, "ann"), "Annie"), register(world, "bob")
     connect(world, ann, "1087")
@@ -203,17 +187,14 @@ def test_a_player_is_shown_with_penalties_identities_and_purchases(world: TestWo
     assert json.loads(run(world, "user", "show", "bob", "--json").stdout)["penalties"] == []
 
 
-def test_names_are_resolved_by_workers_of_the_previous_release(world: TestWorld) -> None:
+def test_a_player_is_found_although_the_details_cannot_be_read(world: TestWorld) -> None:
     ann, answer = shown_as(register(world, "ann"), "Annie"), WorldAdmin.answer
 
-    def answer_as_before(admin: WorldAdmin, command: str, arguments: dict[str, Any]) -> object:
-        if command in ("worker.player_objects", "worker.zones"):
-            raise error_of(AdminReply(1, None, f"unknown command {command!r}"))
-        result = answer(admin, command, arguments)
-        if command == "worker.kinds":
-            del result["cs.details"]
-        return result
+    def answer_in_part(admin: WorldAdmin, command: str, arguments: dict[str, Any]) -> object:
+        if command == "worker.player_objects":
+            raise error_of(AdminReply(1, None, "group 1 is unavailable"))
+        return answer(admin, command, arguments)
 
-    with patch.object(WorldAdmin, "answer", answer_as_before):
-        assert "runs an earlier release" in run(world, "user", "show", "Annie").stdout
+    with patch.object(WorldAdmin, "answer", answer_in_part):
+        assert "group 1 is unavailable" in run(world, "user", "show", "Annie").stdout
         assert run(world, "user", "role", "ann", "--add", "x").stdout == f"{ann.user}: x\n"
