@@ -16,14 +16,13 @@ from math import ceil, dist
 from typing import Annotated, Any, Final
 
 from connserver.client_constants import HEADING_SCALE
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.context import Context, Target
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import method
 from connserver.plugin.unfinished import finished
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.elevations import MAX_ELEVATION, elevated
-from connserver.protocol.headings import is_heading, nearest_of_eight
+from connserver.protocol.headings import is_heading
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, read_route, round_within_tile, to_units
@@ -158,16 +157,13 @@ class Avatar(Entity):
         Only the angle of (dx, dy) matters; see `TileMap.slide`. An override gets any angle if it annotates
         both as `Heading`. Otherwise, client libraries send it the nearest of eight directions, as -1, 0 or 1.
         """
-        if (has_heading := is_heading(dx, dy)) and ctx.level < FeatureLevel.RETRIES:
-            # After a failover or a crossing, the previous release could not continue this `hold`.
-            (dx, dy), has_heading = nearest_of_eight(dx, dy), False
         present, age_s = running.get().present, ctx.now - ctx.render_time
         self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
         tiles, speed = self.tiles, self._checked_speed(None)
         if self._cs_has_floors:  # on stairs, the floor can differ from that at the handler's time
             tiles = tiles.floor_at(read_route(self.route).position(round(time, 3)))
-        start, x, y = self._departure(tiles, round(time, 3), to_nearest=has_heading)
+        start, x, y = self._departure(tiles, round(time, 3), to_nearest=is_heading(dx, dy))
         if self._has_intent and self.cs_intent != LAND:
             self._cs_set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
         self.route = tiles._pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))

@@ -429,11 +429,8 @@ class World(Generic[S]):
             if oid := entities.avatar_of(self.name, ctx.objects.user(user)):
                 if ctx.level >= FeatureLevel.RESTORES:
                     entities.delete_avatar(self.name, user)
-                elif ctx.level >= FeatureLevel.RETRIES:
+                else:
                     ctx.call(oid, avatar._cs_delete)
-                else:  # separate calls, so that the avatar is deleted even if the game's handler fails
-                    ctx.call(oid, avatar.on_delete)
-                    ctx.call(oid, avatar._remove)
                 places = [checked_place(self._declared, map_name, Ref(oid)) for map_name in self.maps]
             entities.delete_instances(self.name, ctx.objects.user(user), places)
 

@@ -30,7 +30,7 @@ class EncryptedSecret(Record):
 
 
 class StoredSecrets(StoredRecord):
-    """All secrets of a group, by name. From `FeatureLevel.PRIVACY`."""
+    """All secrets of a group, by name."""
 
     KIND: ClassVar[str] = "cs.secrets"
 

@@ -13,7 +13,6 @@ from typing import Final
 import msgpack
 import msgspec
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S, InputFrame, InputMethods
 from connserver.errors import ClientError
@@ -138,11 +137,9 @@ class InputRequests:
         self._gateways.discard(gateway)
 
     def refresh(self) -> None:
-        """Update the input methods after a change of plugins or of the feature level."""
+        """Update the input methods after a change of plugins."""
         self._methods.clear()
-        methods = (
-            input_methods(self._dispatcher.plugins) if self._dispatcher.level >= FeatureLevel.INPUTS else {}
-        )
+        methods = input_methods(self._dispatcher.plugins)
         if methods != self._announced:
             self._announced = methods
             for gateway in sorted(self._gateways):

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import ClassVar, Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import object_id
 from partition.features.core import Core
 from partition.features.rooms.deadlines import Deadlines
@@ -48,8 +47,8 @@ class StoredTime(StoredRecord):
 
     at: float
     outages: tuple[Outage, ...] | None = None
-    """See `Outages`. None before FeatureLevel.RETRIES, when a primary may keep `at` current only while
-    members are connected."""
+    """See `Outages`. None in the format of 0.5.0 and earlier, which kept `at` current only while members
+    were connected."""
     paused_since: float | None = None
 
 
@@ -63,7 +62,6 @@ class Downtime:
         self._rooms = core.rooms
         self._stops = core.stops
         self._pauses = core.pauses
-        self._dispatcher = core.dispatcher
         self._deadlines = Deadlines(core)
         self._outages = Outages(core, self._deadlines)
         self._stored: StoredTime | None = None
@@ -113,8 +111,7 @@ class Downtime:
         outages = self._outages.unfinished
         paused_since = self._outages.paused_since
         if self._candidates or self._unchecked or outages or paused_since or self._has_connections():
-            has_level = outages or self._dispatcher.level >= FeatureLevel.RETRIES
-            stored = StoredTime(self._turn.now, outages if has_level else None, paused_since)
+            stored = StoredTime(self._turn.now, outages, paused_since)
             if stored != self._stored:
                 self._stored = stored
                 self._objects.put(self._oid, stored)
@@ -204,7 +201,7 @@ class Downtime:
 
     def skip_pause(self, since: float) -> None:
         """Extend the deadlines by a stop in a debugger, which has lasted until now."""
-        self._add_outage(since, for_all=self._dispatcher.level >= FeatureLevel.RETRIES)
+        self._add_outage(since, for_all=True)
 
     def _add_outage(self, since: float, *, for_all: bool) -> None:
         """Add an outage that ends now, to all rooms or only to those with members."""

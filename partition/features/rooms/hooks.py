@@ -10,7 +10,6 @@ an operator, as discarded work.
 
 from __future__ import annotations
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.plugin.rooms import Member
 from connserver.protocol.records import replace
@@ -77,15 +76,13 @@ class RoomHooks:
         self._router.send(room.oid, ReleaseRoom(room.name))
 
     def _attempt(self, room: Room, hook: RoomHook, is_quarantined: bool) -> None:
-        kind, can_store = self._seats.kind_of(room), self._outcomes.dispatcher.level >= FeatureLevel.RETRIES
+        kind = self._seats.kind_of(room)
         if kind is not None and hook.name not in kind.hooks:
             return
         method = missing_method(f"{room.kind}.{hook.name}") if kind is None else kind.hooks[hook.name]
         members = () if hook.member is None else (_member(hook.member, hook.user),)
         caller = _caller_of(hook)
-        invocation = Invocation(
-            STORED if can_store else BEST_EFFORT, method, room.object, caller, {}, members
-        )
+        invocation = Invocation(STORED, method, room.object, caller, {}, members)
         if kind is None:
             invocation.error = ClientError("unknown_method", f"no attached plugin has the room {room.kind}")
         elif is_quarantined:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.ids import format_oid
@@ -174,8 +173,6 @@ class Joins:
 
     def _decide(self, invocation: Invocation, join: Join) -> Outcome | None:
         """Run the handler of a join. Returns None if the join waits."""
-        if self._outcomes.dispatcher.level < FeatureLevel.RETRIES:  # its session would ignore `has_waited`
-            invocation.policy = replace(invocation.policy, when_blocked=policies.WhenBlocked.SKIP)
         return self._outcomes.executor.execute(invocation, replace(join, has_waited=True))
 
     def _makes_way(self, room: Room, kind: RoomKind, join: Join) -> bool:

@@ -11,7 +11,6 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import UNFINISHED_ROOMS
 from partition.features.dispatcher import GroupOutcomes
 from partition.features.rooms.room import Room
@@ -42,7 +41,7 @@ class OverdueWork:
 
     def hold(self, room: Room) -> None:
         """Keep a room that is about to end, if it has overdue work other than repeating timers."""
-        if self._outcomes.dispatcher.level < FeatureLevel.RETRIES or len(self._held) >= UNFINISHED_ROOMS:
+        if len(self._held) >= UNFINISHED_ROOMS:
             return
         timers = self._timers.of_objects({room.object})
         has_failed_work = any(entry.work.KIND != "timer" for entry in self._retries.of_target(room.object))

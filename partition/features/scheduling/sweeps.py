@@ -21,7 +21,6 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.limits import PARKED_EACH_BYTES
@@ -107,7 +106,6 @@ class Sweeps:
         continuation = self._calls.wait(effect.origin, effect.then, effect.arguments, caller)
         plugins = self._outcomes.plugins
         is_entity = effect.kind != FAILED_CALLS and plugins.kinds.by_name[effect.kind].cls in plugins.entities
-        by_home = is_entity and self._outcomes.dispatcher.level >= FeatureLevel.CLUSTER_TIME
         sweep = Sweep(
             kind=effect.kind,
             method=effect.method,
@@ -115,7 +113,7 @@ class Sweeps:
             caller=caller,
             continuation=continuation,
             partition=0,
-            by_home=by_home,
+            by_home=is_entity,
         )
         self._router.send(object_id(0, 0), sweep)
 

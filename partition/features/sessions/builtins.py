@@ -202,9 +202,7 @@ def room_join(
         why = UNDECLARED if services.core.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
     if services.core.plugins.room_kind(room) is PLAIN:
-        # During an upgrade, a rejoin could take `floors` to the previous release, which would refuse it.
-        newest = ["floors"] if services.core.dispatcher.level >= FeatureLevel.RETRIES else []
-        _refuse_unknown(fields, *(["claim", "chunks", *newest] if world is not None else []))
+        _refuse_unknown(fields, *(["claim", "chunks", "floors"] if world is not None else []))
     history = _integer(fields, "history", 0, ROOM_HISTORY)
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")

@@ -26,7 +26,6 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.admin_api import players
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.cluster.states import ErasurePhaseName
 from connserver.errors import ClientError, PluginLoadError
@@ -216,9 +215,9 @@ class Erasures:
         """Return a method with failed work of the user. That on the user object is discarded."""
         executor = self._outcomes.executor
         for entry in executor.retries.of_user(user):
-            # The user cannot be borrowed any more, and the previous release cannot pause an erasure.
+            # The user cannot be borrowed any more, so work that needs it could never succeed.
             needs_user = user in (entry.failure.target, *entry.failure.borrowed)
-            if not needs_user and executor.dispatcher.level >= FeatureLevel.RETRIES:
+            if not needs_user:
                 return entry.failure.method
             executor.discard(entry, "its user is being erased")
         return ""

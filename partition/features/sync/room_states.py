@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Set
 from math import inf
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
@@ -33,8 +32,6 @@ from partition.messages.operations import Binding
 from partition.objects.live_objects import Entries
 from partition.objects.schema.kinds import Kind
 from partition.objects.shared_change import SharedChange, shared_state
-
-_INPUTS_LEVEL = int(FeatureLevel.INPUTS)
 
 
 class RoomStates:
@@ -66,11 +63,11 @@ class RoomStates:
 
     def plugins_changed(self, former: PluginTable) -> list[int]:
         """Reset the caches, and return the objects of the rooms whose full state has a new shape."""
-        plugins, level = self._dispatcher.plugins, self._dispatcher.level
+        plugins = self._dispatcher.plugins
         changed = {
             name
             for name in former.rooms.keys() | plugins.rooms.keys()
-            if _form(former, name, level) != _form(plugins, name, level)
+            if _form(former, name) != _form(plugins, name)
         }
         for room in self.rooms.with_objects():
             room.fast = room.updates = None  # they refer to the old classes
@@ -122,7 +119,7 @@ class RoomStates:
         if updates is not None:
             if updates.declared.declared.live:
                 head["live"] = True
-            if timing := _timing(updates.declared, self._dispatcher.level):
+            if timing := _timing(updates.declared):
                 head |= {"t": round(updates.state_time(self._turn.now), 3), **timing}
         viewer.sent_ack, viewer.reads_compact = viewer.acked, True  # until its gateway says otherwise
         if viewer.acked:
@@ -235,19 +232,13 @@ class RoomStates:
         if kind is not None and live is not None and kind.rewinds:
             room.past = recorded(room.past, updates.declared, live, entries, round(time, 3))
         changes: Changes = []
-        has_updates = self._dispatcher.level >= _INPUTS_LEVEL
         if kind is None or live is None or not (kind.fast and room.connections()):
             room.fast = None
         elif entries or room.fast is None or not room.fast.is_current(live):
-            if has_updates and updates.send_floats(room, live, time, self._turn):
+            if updates.send_floats(room, live, time, self._turn):
                 return
             changes = self._fast_changes(room, kind, live, entries)
-        if has_updates:
-            updates.send(room, time, changes, self._turn)
-            return
-        for connections, change in changes:
-            message: Message = {"msg": "room.shared", "room": room.name, "t": round(time, 3), **change}
-            self._send(connections, message, OutputKind.VOLATILE)
+        updates.send(room, time, changes, self._turn)
 
     def _fast_changes(self, room: Room, kind: Kind, live: Object, entries: Entries) -> Changes:
         fast = room.fast
@@ -286,10 +277,10 @@ class RoomStates:
 
     # --- objects ---
 
-    def _send(self, connections: Connections, message: Message, kind: OutputKind = OutputKind.EVENT) -> None:
+    def _send(self, connections: Connections, message: Message) -> None:
         body = pack(message)
         for gateway, targets in connections.items():
-            self._turn.output(gateway, targets, kind, body)
+            self._turn.output(gateway, targets, OutputKind.EVENT, body)
 
     def _kind_of(self, room: Room) -> Kind | None:
         room_kind = self._dispatcher.plugins.rooms.get(room.kind)
@@ -303,14 +294,14 @@ class RoomStates:
             return None  # each callback on the object fails with an incident that has the reason
 
 
-def _form(plugins: PluginTable, name: str, level: int) -> object:
+def _form(plugins: PluginTable, name: str) -> object:
     room = plugins.rooms.get(name)
     if room is None or room.kind is None:
         return None, {}
-    return shared_form(room.kind), _timing(room, level)
+    return shared_form(room.kind), _timing(room)
 
 
-def _timing(room: RoomKind, level: int) -> Message:
+def _timing(room: RoomKind) -> Message:
     """Return the rates and input methods for a kind's full state, or nothing unless it is real-time."""
     has_fast_fields = room.kind is not None and room.kind.fast
     if not (has_fast_fields or room.declared.ticks or any(method.fast for method in room.methods.values())):
@@ -318,8 +309,7 @@ def _timing(room: RoomKind, level: int) -> Message:
     timing: Message = {"send_hz": _rate(room.declared.send_hz)}
     if room.tick_period_s < inf:
         timing["tick_hz"] = _rate(1 / room.tick_period_s)
-    if level >= FeatureLevel.INPUTS:
-        timing["inputs"] = [*room.inputs]
+    timing["inputs"] = [*room.inputs]
     return timing
 
 

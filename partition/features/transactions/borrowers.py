@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import nullcontext
 
-from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClientError, InvalidName, PluginLoadError, Refused
+from connserver.errors import ClientError, InvalidName, PluginLoadError
 from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
 from connserver.plugin import Result
 from connserver.plugin.rooms import RoomObject
@@ -113,8 +112,6 @@ class Borrowers:
                 failures=effect.failures,
             )
         try:
-            if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
-                raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
             borrow = replace(borrow, wanted=self._wanted(method, borrow))
         except ClientError as error:
             self._refuse(borrow, error)
@@ -253,8 +250,7 @@ class Borrowers:
         return ClientError("bad_argument" if self._can_park(borrow) else "not_found", reason)
 
     def _can_park(self, borrow: Borrow) -> bool:
-        is_unheard = policy_of(borrow.call).on_failure is policies.OnFailure.PARK
-        return is_unheard and self._dispatcher.level >= FeatureLevel.RETRIES
+        return policy_of(borrow.call).on_failure is policies.OnFailure.PARK
 
     def _read(self, body: int) -> tuple[Object, Kind] | None:
         image = self._store.image(body)

@@ -17,9 +17,7 @@ from connserver.cluster.admin_api.objects import (
     UndoPage,
     UndoState,
 )
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.states import UndoStateName
-from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.packing import reusable_packer
@@ -80,8 +78,6 @@ class Undos:
 
     def begin(self, request: BeginUndo) -> None:
         """Start an undo. Idempotent."""
-        if request.is_transaction and self._outcomes.dispatcher.level < FeatureLevel.RETRIES:
-            raise ClientError("refused", "this group has not yet finished its upgrade; try again")
         is_busy, done = False, dict[bytes, list[bytes]]()
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:

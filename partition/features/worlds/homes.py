@@ -16,7 +16,6 @@ from typing import Any
 
 import msgpack
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.packing import reusable_packer
@@ -253,7 +252,7 @@ class Homes:
             self._arrive(onward)
         elif handover.spawn_point:
             self._spawner.vacate(handover.spawn_point)
-        if handover.user and handover.data is None and self._dispatcher.level >= FeatureLevel.RETRIES:
+        if handover.user and handover.data is None:
             # The user's next avatar has the same ID, and must not inherit the work left in former zones.
             for first in self._router.groups.firsts:
                 self._router.send(to := object_id(first, 0), ObjectDeleted(to, entity))

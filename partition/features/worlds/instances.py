@@ -91,7 +91,10 @@ class Instances:
         core.router.handle(OwnerMissing, self._on_owner_missing)
 
     def load(self) -> None:
-        """Start to visit the stored instances, for a new primary, new plugins or a new feature level."""
+        """Start to visit the stored instances, for a new primary or new plugins.
+
+        The visit also adds `holder` and `used_until` to the records of releases that lacked them.
+        """
         self.expiring = {}
         for world in self._dispatcher.plugins.worlds.values():
             for state in world.instances.values():
@@ -114,8 +117,7 @@ class Instances:
     ) -> None:
         """Store a record if it has changed, and apply what follows from it."""
         zone = new.zone
-        if self._dispatcher.level >= FeatureLevel.RETRIES:
-            new = replace(new, holder=_holder_of(new))
+        new = replace(new, holder=_holder_of(new))
         if new != former:
             self._objects.put(instance_id(zone), new)
         if former is not None and former.holder not in (0, new.holder):
@@ -269,10 +271,8 @@ class Instances:
             instances = self.expiring.setdefault(kept_s, OrderedDict())
             instances[stored.zone] = used_at
             instances.move_to_end(stored.zone)
-            # A primary of the previous release would admit players without updating the time.
-            if stored.used_until or self._dispatcher.level >= FeatureLevel.UPDATES:
-                is_current = used_at <= stored.used_until <= now + RECORDING_S
-                used_until = stored.used_until if is_current else now + RECORDING_S
+            is_current = used_at <= stored.used_until <= now + RECORDING_S
+            used_until = stored.used_until if is_current else now + RECORDING_S
         if used_until != stored.used_until:
             self._objects.put(instance_id(stored.zone), replace(stored, used_until=used_until))
 

@@ -16,7 +16,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, Refused
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
@@ -133,8 +132,6 @@ class Players:
         `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none. For `chunks` and
         `floors`, see `Claim`.
         """
-        if self._dispatcher.level < FeatureLevel.INPUTS:
-            raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
         if unsupported := world.unsupported_features(chunks, floors):
             reason = (
                 f"world {world.name} uses {', '.join(unsupported)}, which this client does not "
@@ -166,9 +163,8 @@ class Players:
                 self._end_membership(other, world.name, REPLACED)
         self._sessions.begin_join(session, world.name)
         reply["key"] = format_oid(avatar)
-        if self._dispatcher.level >= FeatureLevel.CLUSTER_TIME:
-            self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks, floors))
-            reply["claim"] = number
+        self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks, floors))
+        reply["claim"] = number
         self._outcomes.replies.reply(request, reply, durable=True)
         self._connect(world, session.user)
 

@@ -179,7 +179,7 @@ class WorldTicks:
         self._inputs.is_tick_late = self.awaits_gateways = False
         self._take_due_worlds()
         for zone in self._zones.awake.values():
-            Publication(zone, self._turn, self._dispatcher.level).send()
+            Publication(zone, self._turn).send()
             self._turn.end_if_large()
 
     def _period_s(self) -> float:
@@ -240,7 +240,7 @@ class WorldTicks:
             self._tracking.update()
         for zone in zones:
             zone.placed_at = placed_at  # only now have its ghosts followed their originals
-            Publication(zone, self._turn, self._dispatcher.level, self._zones.terrains).send()
+            Publication(zone, self._turn, self._zones.terrains).send()
             yield zone
         self._players.confirm_controllers()
         self._zones.terrains.replicas.request_missing()

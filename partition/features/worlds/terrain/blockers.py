@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from msgspec.structs import asdict, replace
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id
 from connserver.protocol.model import pack
@@ -125,10 +124,7 @@ class BlockerReports:
         kinds, maps = self._reported_in(former.name)
         if kinds.issuperset(former.listed_kinds) and maps.issuperset(former.declared.maps):
             return
-        if self._dispatcher.level < FeatureLevel.RETRIES:  # the previous release cannot continue a scan
-            for partition in self._store.partitions(chunk_kind(former.name)):
-                self._drop_in(former.name, partition)
-        elif self._store.count(chunk_kind(former.name)):
+        if self._store.count(chunk_kind(former.name)):
             stale = self._objects.get(self._stale_id, StaleBlockers) or StaleBlockers([])
             self._objects.put(self._stale_id, StaleBlockers(sorted({*stale.worlds, former.name})))
             self.load()

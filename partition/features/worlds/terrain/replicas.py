@@ -65,7 +65,7 @@ class Replicas:
         self.applies_since: dict[int, float] = {}
         """For a change that is about to be stored, when another group has made it."""
         self.confirmed_at: dict[int, float] = {}
-        """When each replica was last known to be current. Groups of release 0.5.0 do not say so."""
+        """When each replica was last known to be current."""
         self.horizon = inf
         """The earliest of those times at the last renewal. Trails must reach back this far."""
         self._sent_checksums: dict[int, int] = {}
@@ -159,9 +159,7 @@ class Replicas:
                 is_next = former is not None and former.checksum == message.replaces
                 self.update(oid, ChunkData(ground, changes, blockers), message.at if is_next else None)
         for oid in (*message.unchanged, *(chunk[0] for chunk in message.chunks)):
-            if not message.at:  # the owner runs release 0.5.0
-                self.confirmed_at.pop(oid, None)
-            elif oid in self._replicas:
+            if oid in self._replicas:
                 self.confirmed_at[oid] = max(message.at, self.confirmed_at.get(oid, 0.0))
         if message.chunks:
             self._settling.emit()  # new tiles can move entities

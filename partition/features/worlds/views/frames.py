@@ -16,7 +16,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.packing import array_header, map_header, reusable_packer
 from connserver.world.places import split_place
 from partition.features.worlds.entries import Player
@@ -75,8 +74,7 @@ class Publication:
     In its methods, `fields` are packed items of the frame's map, and `values` are those of its `set`.
     """
 
-    def __init__(self, zone: Zone, turn: TurnBuilder, level: int, terrains: Terrains | None = None) -> None:
-        self._level = level
+    def __init__(self, zone: Zone, turn: TurnBuilder, terrains: Terrains | None = None) -> None:
         self._terrains = terrains
         self._zone = zone
         self._turn = turn
@@ -240,7 +238,7 @@ class Publication:
                 **editable,
             },
         }
-        if world.takes_headings and self._level >= FeatureLevel.RETRIES:
+        if world.takes_headings:
             description["any_angle"] = True
         return _pack({"world": description})[1:]
 

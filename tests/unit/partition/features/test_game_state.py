@@ -15,7 +15,6 @@ from connserver.world import Avatar, TileMap, World, WorldState
 from partition.features import state_events
 from partition.features.states import RETRY_S
 from partition.loading.assembly import assemble
-from partition.versions.dry_load import needed_features
 
 LIVE = "live:live"
 
@@ -384,10 +383,8 @@ def test_worlds_keep_their_own_states_beside_it():
     assert prices(clients) == {10}
 
 
-def test_only_a_games_state_needs_more_than_release_0_6_0():
-    assert needed_features(assemble([shop()]))["game"][0] == FeatureLevel.UPDATES
+def test_the_states_of_worlds_keep_their_stored_form():
     world = TestWorld([with_worlds(Plugin("game", "1"))])
-    assert needed_features(world._cluster.plugins)["game"][0] < FeatureLevel.UPDATES
     (image,) = world._cluster.groups[0].store.images("cs.world.states")
     stored = msgpack.unpackb(image.data)
     assert list(stored) == ["replicas"]

@@ -8,7 +8,6 @@ import pytest
 
 from connserver import ClientError, Context, Object, Plugin, Refused
 from connserver.admin.calls import GroupCall, abandon_job, list_parked_calls, retry_all_calls, retry_call
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.limits import JOB_INTERRUPTIONS, JOB_WAIT_S
 from connserver.plugin.providers import ProviderSettings
@@ -304,12 +303,6 @@ def test_bad_arguments_fail_the_handler(arguments: Any, problem: str) -> None:
     world, ann = start(service := Service())
     incident = world.incidents[str(ann.call("game.forget", **arguments)["incident"])]
     assert problem in incident and "sesame" not in incident and not service.ids
-
-
-def test_jobs_are_refused_during_an_upgrade() -> None:
-    world, ann = start(Service())
-    world._cluster.set_level(FeatureLevel.CLUSTER_TIME - 1)
-    assert ann.call("game.ask")["code"] == "upgrading" and state(world, ann) == (0, [])
 
 
 def test_an_entity_is_advised_to_make_its_job_durable() -> None:

@@ -13,7 +13,6 @@ from connserver import Refused
 from connserver.admin.calls import abandon_job, abandon_waiting_jobs, iterate_jobs, list_waiting_jobs
 from connserver.cli.game_data.calls import parked_command
 from connserver.cluster.admin_api.objects import CancelJobs, ListJobs
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError, NotFound, Retryable
 from partition.objects.memory import MemoryLimit
 from partition.process.report import JOBS_LATE_S, TIMERS_LATE_S, backlogs
@@ -140,12 +139,6 @@ def test_the_command_line(backlog: Backlog) -> None:
         abandon_waiting_jobs(backlog.admin, progress=Mock())
     output = backlog.cli("remove", "--job", "game.work", "--yes", "--json").output
     assert json.loads(output) == {"abandoned": 5, "skipped": 1}
-
-
-def test_an_unfinished_upgrade_has_no_listing(backlog: Backlog) -> None:
-    backlog.group.set_level(FeatureLevel.CLUSTER_TIME)
-    assert backlog.cli("list").exit_code == 0
-    assert "upgrade --finish" in str(backlog.cli("list", "--waiting").exception)
 
 
 def test_a_reload_reads_waiting_jobs_only_if_their_queues_change(backlog: Backlog) -> None:

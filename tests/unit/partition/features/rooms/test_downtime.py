@@ -8,13 +8,10 @@ from typing import Any
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Refused, RoomObject, method, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import named_id
 from partition.features.rooms.downtime import RECONNECT_GRACE_S
-from partition.loading.assembly import assemble
 from partition.testing import TestWorld
-from partition.versions.dry_load import needed_features
 
 QUESTION_S = 10
 
@@ -156,7 +153,6 @@ def test_a_deadline_can_be_a_datetime(is_empty: bool) -> None:
     (after,) = (sale["ends"] for sale in world.all("sale").values())
     assert (after.pop("soon") - before.pop("soon")).total_seconds() == pytest.approx(60, abs=2)
     assert after == before
-    assert needed_features(assemble([plugin]))["game"][0] == FeatureLevel.UPDATES
 
 
 def test_only_times_can_be_deadlines() -> None:

@@ -22,7 +22,6 @@ from connserver import (
     shared,
     transient,
 )
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
 from connserver.limits import Limits
@@ -351,7 +350,7 @@ def test_calls_without_an_id_get_their_replies_in_one_output_before_later_ones(r
     assert first == last == error["msg"] == "race.drive" and error["error"] == "bad_argument"
 
 
-def test_gateways_learn_the_input_methods_when_the_upgrade_is_finished(race: Setup) -> None:
+def test_a_gateway_learns_the_input_methods_when_it_connects(race: Setup) -> None:
     def announced() -> list[Any]:
         rows = (
             row
@@ -360,11 +359,8 @@ def test_gateways_learn_the_input_methods_when_the_upgrade_is_finished(race: Set
         )
         return [msgpack.unpackb(body) for kind, body in rows if kind == OutputKind.INPUT_METHODS]
 
-    race.group.set_level(FeatureLevel.PRIVACY)
     race.group.end_turn()
     race.group.gateway_connected(9)
-    assert announced() == []
-    race.group.set_level(FeatureLevel.INPUTS)
     assert announced()[0] == input_methods(race.cluster.plugins)
     assert input_methods(race.cluster.plugins) == {
         "race.drive": 0.05, "race.numbers": 0.05, "race.flag": 0.05, "race.horn": 0.05, "board.mark": 0.0
@@ -478,13 +474,6 @@ def test_an_input_that_times_out_is_not_repeated(race: Setup) -> None:
     race.drive(("ann", 1, ""), ("bob", 2, "hang"), ("ann", 3, ""))
     race.tick()
     assert ran == ["ann1", "bob2", "ann1", "ann3", "tick"] and len(race.incidents()) == 1
-
-
-def test_clients_in_a_room_learn_its_inputs_when_the_upgrade_is_finished(race: Setup) -> None:
-    race.cluster.set_level(FeatureLevel.PRIVACY)
-    race.cluster.set_level(FeatureLevel.INPUTS)
-    race.world.advance(0.1)
-    assert [event for event in race.ann.events() if "race.drive" in event.get("inputs", ())]
 
 
 def test_an_input_does_not_overtake_a_held_call_to_its_room(race: Setup) -> None:

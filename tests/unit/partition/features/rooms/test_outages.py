@@ -5,7 +5,6 @@ from itertools import count
 import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, shared
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from partition.features.rooms.downtime import IDLE_CHECKPOINT_INTERVAL_S, TIME_LOCAL, StoredTime
 from partition.features.rooms.outages import Outages
@@ -175,13 +174,12 @@ def test_a_stale_time_of_the_previous_release_is_no_outage() -> None:
     assert remaining(world) == [995, 995]
 
 
-def test_during_an_upgrade_only_rooms_with_members_pause() -> None:
+def test_a_time_stored_by_release_0_5_0_pauses_only_rooms_with_members() -> None:
     world = games(1000)
-    world._cluster.set_level(FeatureLevel.CLUSTER_TIME)
     world.login("bob").join("daily:occupied", seconds=2000)
+    world._cluster.groups[0].system_objects.put(TIME_LOCAL, StoredTime(world.now))
     world.restart(100)
     assert remaining(world) == [900, 2000]
-    assert not any(b"outage" in (image.data or b"") for image in world._cluster.groups[0].store)
 
 
 def counting(field: str) -> TestWorld:

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.world import Avatar, Entity, TileMap, World
 from partition.features.scheduling import sweeps
+from partition.messages.operations import Sweep
 from partition.testing import TestWorld
 
 plugin = Plugin("farm", "1.0")
@@ -148,10 +148,8 @@ def test_entities_come_home_after_their_ids_were_fetched(monkeypatch: pytest.Mon
     farm.check()
 
 
-def test_no_calls_are_sent_before_the_upgrade_is_finished() -> None:
+def test_a_sweep_begun_by_release_0_4_0_visits_the_bodies(monkeypatch: pytest.MonkeyPatch) -> None:
     farm = Farm(2)
-    for group in farm.world._cluster.groups:
-        group.set_level(FeatureLevel.INPUTS)
-        group.calls.other_result.connect(lambda result: pytest.fail("the previous release drops this result"))
+    monkeypatch.setattr("partition.features.scheduling.sweeps.Sweep", lambda by_home, **rest: Sweep(**rest))
     farm.feed()
     farm.check()

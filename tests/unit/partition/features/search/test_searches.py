@@ -33,7 +33,6 @@ from partition.objects.memory import MemoryLimit
 from partition.testing import TestWorld
 from partition.versions.compatibility.declarations import declarations_of
 from partition.versions.compatibility.scan import Scan
-from partition.versions.dry_load import needed_features
 from tests.support.docs import python_blocks
 
 
@@ -378,12 +377,6 @@ def test_only_single_stored_values_can_be_searched(path):
 
     with pytest.raises(PluginLoadError, match="`search`: kind lot"):
         assemble([plugin])
-
-
-def test_searching_waits_for_the_upgrade(world, ann):
-    world._cluster.set_level(8)
-    assert ann.call("lots.find")["code"] == "upgrading"
-    assert needed_features(assemble([game()]))["game"][0] == 9
 
 
 def test_the_guide_s_auction():

@@ -7,11 +7,8 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.admin.players.privacy import erase_user
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
-from partition.loading.assembly import assemble
 from partition.testing import TestWorld
-from partition.versions.dry_load import needed_features
 from tests.support.operator import operator
 
 ADDRESS = "Mill Lane"
@@ -118,10 +115,6 @@ def test_a_user_who_is_already_gone_has_the_defaults():
     erase_user(operator(world), "ann", must_exist=False)
     world.advance(1)
     assert estates(world) == [(0, 0)]
-
-
-def test_the_previous_release_cannot_run_such_a_handler():
-    assert needed_features(assemble([game()]))["game"][0] == FeatureLevel.UPDATES
 
 
 @pytest.mark.parametrize("annotate", [lambda player, estate: estate, lambda player, estate: list[player]])

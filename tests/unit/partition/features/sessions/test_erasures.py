@@ -7,7 +7,6 @@ import pytest
 
 from connserver import ClientError, Context, Member, Object, Plugin, Refused, Reply, RoomObject, sensitive
 from connserver.cluster.admin_api import players
-from connserver.cluster.feature_levels import FeatureLevel
 from partition.features.rooms import room_registry
 from partition.testing import TestWorld
 
@@ -194,12 +193,6 @@ def test_an_export_fails_rather_than_omit_a_part():
     failures.append("read")
     assert "the export is incomplete, because game.read failed" in ann.call("game.export")["reason"]
     assert ann.call("game.export")["status"] == 0
-
-
-def test_nothing_is_erased_or_exported_while_nodes_may_run_the_previous_release():
-    world, ann, _ = busy_world()
-    world._cluster.set_level(FeatureLevel.PRIVACY - 1)
-    assert [ann.call(msg)["code"] for msg in ("game.erase", "game.export")] == ["upgrading"] * 2
 
 
 def test_the_plugin_of_the_privacy_page_exports_and_deletes():

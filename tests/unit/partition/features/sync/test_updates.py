@@ -11,7 +11,6 @@ import msgpack
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared, transient
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputBatch, OutputKind, RequestKind
 from connserver.cluster.messages.updates import read_update
 from connserver.errors import PluginLoadError
@@ -249,17 +248,6 @@ def test_a_reload_sends_the_full_state_if_it_changes_a_rate() -> None:
         assert [(update["tick_hz"], update["send_hz"]) for update in received if "all" in update] == rates
     world.advance(1)
     assert len(updates(ann)) == 5
-
-
-def test_gateways_get_nothing_new_during_an_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = TestWorld([game(20)], partitions=1)
-    world._cluster.set_level(FeatureLevel.INPUTS - 1)
-    ann, rows = world.login("ann"), recorded_outputs(world, monkeypatch)
-    ann.join("match")
-    world.advance(0.2)
-    full_state, *changes = updates(ann)
-    assert "inputs" not in full_state and changes[-1]["set"]["counts"]["ticks"] == 4
-    assert OutputKind.STATE not in dict(rows)
 
 
 def test_updates_that_fall_behind_the_ticks_reach_all_rooms_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:

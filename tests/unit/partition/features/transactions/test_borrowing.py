@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import format_oid
 from connserver.testing import TestWorld
@@ -217,12 +216,6 @@ def test_transactions_that_need_each_other_all_finish():
         assert [reply["status"] for reply in replies] == [0] * 5
         assert gold(world, *kings) == [10] * 5
         check(world)
-
-
-def test_transactions_wait_for_the_end_of_an_upgrade(game):
-    world, ann, bob = game
-    world._cluster.set_level(FeatureLevel.INPUTS)
-    assert ann.call("market.take", other=bob)["code"] == "upgrading"
 
 
 def test_other_handlers_cannot_borrow():

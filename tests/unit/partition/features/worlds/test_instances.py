@@ -6,7 +6,6 @@ from math import inf
 import pytest
 
 from connserver import Ref
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.testing import TestWorld
 from partition.features.administration.objects import delete_object
@@ -146,13 +145,16 @@ def test_an_export_has_the_instances_of_their_owner_only(world):
     assert list(bob.do("me.export")["data"]["game.land.export_avatar"]) == ["farmer"]
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
-def test_an_instance_named_by_a_reference_and_a_seed_is_erased_even_from_before_an_upgrade(level):
+@pytest.mark.parametrize("is_from_0_5_0", [False, True])
+def test_an_instance_named_by_a_reference_and_a_seed_is_erased(is_from_0_5_0, monkeypatch):
     world = assembled_world([game(has_state=False, kept_s=inf)], 2)
-    world._cluster.set_level(level)
     ann = Player(world, "ann")
-    ann.visit(f"{ann.id}#7").do("land.write", text="mine")
-    world._cluster.set_level(FeatureLevel.RETRIES)
+    with monkeypatch.context() as patch:
+        if is_from_0_5_0:  # which stored no holders
+            patch.setattr("partition.features.worlds.instances._holder_of", lambda stored: 0)
+        ann.visit(f"{ann.id}#7").do("land.write", text="mine")
+    world.restart(0)
+    world.advance(1)
     ann.do("me.delete")
     assert is_gone(world)
 

@@ -4,7 +4,6 @@ import msgpack
 import pytest
 
 from connserver import ClientError
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import ROOM_HISTORY
 from partition.features.inputs.budgets import InputBudgets
 from partition.features.worlds.records import Claim
@@ -117,11 +116,8 @@ def test_a_tab_that_resumes_learns_that_it_was_replaced(world, has_phone_left):
     assert left_reasons(laptop) == ["replaced"]
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.INPUTS, FeatureLevel.CLUSTER_TIME])
-def test_a_rejoin_without_a_claim_yields_to_another_member(world, level):
-    world._cluster.set_level(level)
-    phone, reply = join(world, history=ROOM_HISTORY)
-    assert ("claim" in reply) == (level == FeatureLevel.CLUSTER_TIME)
+def test_a_rejoin_without_a_claim_yields_to_another_member(world):
+    phone, _ = join(world, history=ROOM_HISTORY)
     laptop, _ = join(world, history=ROOM_HISTORY)
     assert (left_reasons(laptop), left_reasons(phone)) == (["replaced"], [])
 

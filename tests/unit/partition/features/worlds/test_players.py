@@ -3,7 +3,6 @@
 import pytest
 
 from connserver import ClientError
-from connserver.cluster.feature_levels import FeatureLevel
 from tests.support.assembled import assembled_world
 from tests.support.realm import PURSE, enter, shared_realm
 
@@ -181,11 +180,6 @@ def test_a_world_is_not_a_chat_room(world, message):
 def test_a_zone_cannot_be_joined_as_a_room(world):
     ann = enter(world, "ann")
     assert world.login("eve").call("room.join", room=ann._state.zone)["error"] == "forbidden"
-
-
-def test_worlds_stay_closed_during_an_upgrade(world):
-    world._cluster.set_level(FeatureLevel.SPLIT)
-    assert world.login("ann").call("room.join", room="realm")["code"] == "upgrading"
 
 
 def test_clients_load_the_map_in_chunks(world):

@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from connserver import Context, Plugin, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.routes import read_route
 from connserver.world import Avatar, Heading, Marker, TileMap, World
 from connserver.world.avatar import Direction
@@ -31,11 +30,10 @@ def yard(is_solid=lambda i, j: False):
     return TileMap.from_text("\n".join(rows), objects={"S": "start"})
 
 
-def enter(tiles, avatar=Walker, level=FeatureLevel.RETRIES, **options):
+def enter(tiles, avatar=Walker, **options):
     plugin = Plugin("game", "1.0")
     World(plugin, "land", tiles, **options).avatar("walker")(type("Hero", (avatar,), {}))
     world = TestWorld([plugin])
-    world._cluster.set_level(level)
     view = world.login("ann").world("land")
     world.advance(0.5)
     return world, view
@@ -132,15 +130,6 @@ def test_an_override_gets_headings_only_if_it_asks_for_them(annotation, expected
 def test_an_avatar_without_steer_can_be_joined():
     _, view = enter(yard(), type("Clicker", (Walker,), {"steer": None}))
     assert "any_angle" not in view._state.description
-
-
-def test_nothing_holds_a_heading_until_the_upgrade_is_finished():
-    world, view = enter(yard(), level=FeatureLevel.CLUSTER_TIME, editable=True)
-    assert "any_angle" not in view._state.description
-    view.input("avatar.steer", dx=100, dy=30)
-    assert world.fields(view)["cs_intent"].startswith("hold 1 0 ")
-    world.advance(3)
-    assert position(view) == (20.5, 10.5)
 
 
 def test_a_held_heading_continues_when_the_wall_in_front_is_removed():

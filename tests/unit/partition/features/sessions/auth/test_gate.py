@@ -7,7 +7,6 @@ from math import inf
 import pytest
 
 from connserver import Context, HttpRequest, Login, Member, Object, Plugin, Refused, RoomObject, method
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError
 from connserver.parts import Accounts, Product, Purchases
 from connserver.testing import FakeStore, TestWorld
@@ -15,7 +14,6 @@ from connserver.world import Avatar, TileMap, World
 from partition.features.sessions.auth import gate as gates
 from partition.features.sessions.builtins import BUILTINS
 from partition.kernel.handlers.deadline import HandlerTimeout
-from partition.versions.dry_load import needed_features
 from tests.support.operator import operator
 
 game = Plugin("game", "1")
@@ -324,8 +322,7 @@ def test_a_looping_gate_is_suspended():
     assert ann.call("game.earn")["status"] == 0
 
 
-def test_a_gate_needs_the_upgrade_and_takes_no_user_object():
-    assert needed_features(Door().world._cluster.plugins)["door"][0] == FeatureLevel.UPDATES
+def test_a_gate_takes_no_user_object():
     plugin = Plugin("wrong", "1")
 
     @plugin.gate

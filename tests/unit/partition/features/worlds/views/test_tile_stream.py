@@ -6,11 +6,11 @@ from itertools import product
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.protocol.model import pack
 from connserver.world import Entity, TileMap
 from gateway.connection.delivery import Broadcast, LatestChanges
+from partition.features.worlds.records import Claim
 from partition.testing import TestWorld
 from tests.support.realm import SIGHT, enter, field, realm, record_frames
 
@@ -220,12 +220,13 @@ def test_a_reload_that_makes_a_world_editable_removes_only_earlier_libraries():
     assert (ann.map.tile("ground", 5, 5), ann.map.tile("ground", 60, 60)) == (GRASS, None)
 
 
-def test_a_client_from_before_the_end_of_an_upgrade_can_join_an_editable_world_again():
+def test_a_member_stored_without_a_claim_can_join_an_editable_world_again():
     world = TestWorld([realm().plugin])
-    world._cluster.set_level(FeatureLevel.INPUTS)
     ann = world.login("ann")
     ann.join("realm", chunks=True)
-    world._cluster.set_level(FeatureLevel.CLUSTER_TIME)
+    home = world._cluster.groups[ann.group]
+    ((claim, _),) = home.system_objects.all(Claim)
+    home.system_objects.delete(claim, Claim.KIND)  # release 0.4.0 stored none
     world.use([realm(editable=True).plugin])
     assert [event["reason"] for event in ann.events() if event["msg"] == "room.left"] == ["outdated"]
     view = ann.world("realm")

@@ -4,7 +4,6 @@ from collections import Counter
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
 from partition.features.worlds.views.tracking import MAX_UNANSWERED_POLLS
 from tests.support.assembled import assembled_world
@@ -138,9 +137,6 @@ def test_only_a_handler_that_succeeds_changes_the_set():
     assert run(game, ann, refuse)["code"] == "no"
     for targets, advice in [(range(1, 34), "at most 32"), (bob.me["id"], "self.track([target])")]:
         assert advice in world.incidents[run(game, ann, lambda me, t=targets: me.track(t))["incident"]]
-    world._cluster.set_level(FeatureLevel.INPUTS)
-    assert run(game, ann, lambda me: me.track([]))["code"] == "upgrading"
-    world._cluster.set_level(FeatureLevel.CLUSTER_TIME)
     world.advance(POLL_S)
     assert points(ann) == [(60, 60)]
     run(game, ann, lambda me: me.track([]))
