@@ -21,104 +21,89 @@ import connserver
 from connserver import system
 from connserver.cli.output import echo, escaped
 
+FIRST_COMMANDS: Final = {
+    "new": "Create a game: plugin, test, cluster.toml and web client.",
+    "dev": "Run the game in this directory, with hot reload.",
+    "test": "Run the game's tests with pytest.",
+    "docs": "Open the documentation in a browser (works offline).",
+    "up": "Start and supervise this host's processes.",
+    "down": "Stop this host's processes.",
+    "deploy": "Deploy the game to a server, with HTTPS and backups.",
+    "status": "Show nodes, processes, gateways, groups, storage and alerts.",
+    "console": "Open the web console to monitor and manage the cluster.",
+    "logs": "Show process logs, or the traceback of an incident.",
+    "backup": "Write, list or verify backups.",
+}
+"""The commands of a new user's first week, with their summaries. `--help` only names the others."""
+
 SECTIONS: Final = {
     "Develop": {
-        "new": (
-            "connserver.cli.development.new",
-            "Create a game: plugin, test, cluster.toml and web client.",
-        ),
-        "dev": ("connserver.cli.development.dev", "Run the game in this directory, with hot reload."),
-        "test": ("connserver.cli.development.game_tests", "Run the game's tests with pytest."),
-        "types": (
-            "connserver.cli.development.types",
-            "Generate client types for TypeScript, Python, Godot and Unity.",
-        ),
-        "check": ("connserver.cli.check", "Validate a cluster.toml and report every error."),
-        "docs": ("connserver.cli.development.manual", "Open the documentation in a browser (works offline)."),
+        "new": "connserver.cli.development.new",
+        "dev": "connserver.cli.development.dev",
+        "test": "connserver.cli.development.game_tests",
+        "types": "connserver.cli.development.types",
+        "check": "connserver.cli.check",
+        "docs": "connserver.cli.development.manual",
     },
     "Run": {
-        "up": ("connserver.cli.host.up", "Start and supervise this host's processes."),
-        "down": ("connserver.cli.host.down", "Stop this host's processes."),
-        "deploy": ("connserver.cli.deploy", "Deploy the game to a server, with HTTPS and backups."),
-        "apply": ("connserver.cli.host.apply", "Apply a modified cluster.toml without downtime."),
-        "config": ("connserver.cli.host.config", "Show and edit the cluster's settings from any machine."),
-        "files": ("connserver.cli.web_files", "Publish the game's web files to all gateways."),
-        "upgrade": ("connserver.cli.host.upgrade", "Perform a rolling upgrade to the installed version."),
-        "plugin": ("connserver.cli.plugins", "Attach, detach, reload, roll back and list plugins."),
-        "install": ("connserver.cli.libraries", "Install the game's Python libraries."),
-        "secret": ("connserver.cli.plugin_secrets", "Store API keys and other secrets for plugins."),
-        "service": ("connserver.cli.host.service", "Run the cluster as a systemd service."),
-        "keygen": ("connserver.cli.keygen", "Create or rotate the cluster secret."),
+        "up": "connserver.cli.host.up",
+        "down": "connserver.cli.host.down",
+        "deploy": "connserver.cli.deploy",
+        "apply": "connserver.cli.host.apply",
+        "config": "connserver.cli.host.config",
+        "files": "connserver.cli.web_files",
+        "upgrade": "connserver.cli.host.upgrade",
+        "plugin": "connserver.cli.plugins",
+        "install": "connserver.cli.libraries",
+        "secret": "connserver.cli.plugin_secrets",
+        "service": "connserver.cli.host.service",
+        "keygen": "connserver.cli.keygen",
     },
     "Inspect": {
-        "status": ("connserver.cli.status", "Show nodes, processes, gateways, groups, storage and alerts."),
-        "console": (
-            "connserver.cli.web_console",
-            "Open the web console to monitor and manage the cluster.",
-        ),
-        "alert": ("connserver.cli.alerts", "Send a test to the webhook and the heartbeat URL."),
-        "logs": ("connserver.cli.logs", "Show process logs, or the traceback of an incident."),
-        "route": ("connserver.cli.status", "Show which node serves an object, partition, room or user."),
-        "zones": ("connserver.cli.game_data.zones", "Show the zones of worlds, with their groups and load."),
-        "send": ("connserver.cli.development.talk", "Send one message to a gateway and print the reply."),
-        "client": ("connserver.cli.development.talk", "Run an interactive client in the terminal."),
+        "status": "connserver.cli.status",
+        "console": "connserver.cli.web_console",
+        "alert": "connserver.cli.alerts",
+        "logs": "connserver.cli.logs",
+        "route": "connserver.cli.status",
+        "zones": "connserver.cli.game_data.zones",
+        "send": "connserver.cli.development.talk",
+        "client": "connserver.cli.development.talk",
     },
-    "Manage players and data": {
-        "object": ("connserver.cli.game_data.objects", "Inspect and modify objects."),
-        "sql": ("connserver.cli.game_data.sql", "Query all objects with SQL, or export them as CSV."),
-        "room": ("connserver.cli.game_data.rooms", "List, inspect and close rooms."),
-        "session": ("connserver.cli.game_data.sessions", "List sessions, or disconnect a user."),
-        "user": (
-            "connserver.cli.game_data.users",
-            "Manage roles, tokens and bans; show, export or delete a user's data.",
-        ),
-        "ledger": (
-            "connserver.cli.game_data.ledger",
-            "Find payments, bans and erasures, which outlast a restore.",
-        ),
-        "purchase": (
-            "connserver.cli.game_data.purchases",
-            "List and recover paid purchases that no player has received.",
-        ),
-        "board": ("connserver.cli.game_data.boards", "Show leaderboards, and remove cheaters from them."),
-        "undo": ("connserver.cli.game_data.undo", "Revert a user's actions, or an area of a world."),
-        "parked": ("connserver.cli.game_data.calls", "List, retry and remove failed calls, timers and jobs."),
+    "Game data": {
+        "object": "connserver.cli.game_data.objects",
+        "sql": "connserver.cli.game_data.sql",
+        "room": "connserver.cli.game_data.rooms",
+        "session": "connserver.cli.game_data.sessions",
+        "user": "connserver.cli.game_data.users",
+        "ledger": "connserver.cli.game_data.ledger",
+        "purchase": "connserver.cli.game_data.purchases",
+        "board": "connserver.cli.game_data.boards",
+        "undo": "connserver.cli.game_data.undo",
+        "parked": "connserver.cli.game_data.calls",
     },
     "Scale": {
-        "node": ("connserver.cli.nodes", "Invite machines, join a cluster, and remove or replace nodes."),
-        "storage": ("connserver.cli.host.storage", "Move the archive, or free a full disk."),
-        "gateway": ("connserver.cli.gateway", "Add and remove gateways, on this machine or others."),
-        "group": ("connserver.cli.groups", "Show the routing of partition groups, or split one."),
-        "balance": ("connserver.cli.failover", "Spread groups and primaries evenly across the nodes."),
-        "failover": (
-            "connserver.cli.failover",
-            "Move a group's primary to another node without data loss.",
-        ),
+        "node": "connserver.cli.nodes",
+        "storage": "connserver.cli.host.storage",
+        "gateway": "connserver.cli.gateway",
+        "group": "connserver.cli.groups",
+        "balance": "connserver.cli.failover",
+        "failover": "connserver.cli.failover",
     },
-    "Back up and recover": {
-        "backup": (
-            "connserver.cli.host.backup",
-            "Write, list or verify backups.",
-        ),
-        "restore": ("connserver.cli.host.restore", "Return the game to an earlier moment, or undo that."),
-        "recover": (
-            "connserver.cli.recover",
-            "Recover groups whose logs were lost on a majority of replicas.",
-        ),
-        "reset": (
-            "connserver.cli.host.reset",
-            "Delete the game data, so that the cluster starts empty.",
-        ),
+    "Recover": {
+        "backup": "connserver.cli.host.backup",
+        "restore": "connserver.cli.host.restore",
+        "recover": "connserver.cli.recover",
+        "reset": "connserver.cli.host.reset",
     },
-    "Test under load": {
-        "bench": ("connserver.cli.development.benchmark", "Benchmark the cluster's throughput and latency."),
-        "profile": ("connserver.cli.development.profile", "Find the game's costliest handlers and lines."),
-        "drill": ("connserver.cli.development.drill", "Kill a process under load and count lost operations."),
+    "Load tests": {
+        "bench": "connserver.cli.development.benchmark",
+        "profile": "connserver.cli.development.profile",
+        "drill": "connserver.cli.development.drill",
     },
 }
-"""Heading in `--help` → the commands listed under it, each with its module and one-line summary."""
+"""Topic in `--help` → its commands, each with its module."""
 
-COMMANDS: Final = {name: module for section in SECTIONS.values() for name, (module, _) in section.items()}
+COMMANDS: Final = {name: module for section in SECTIONS.values() for name, module in section.items()}
 """Command → its module."""
 
 HIDDEN_COMMANDS: Final = {
@@ -147,12 +132,21 @@ class LazyGroup(click.Group):
         assert isinstance(command, click.Command)
         return command
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Put the commands before the options, which a new user does not need."""
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the commands by section, aligned across sections, without importing them."""
-        width = max(map(len, COMMANDS))
-        for heading, commands in SECTIONS.items():
-            with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
+        """Describe the first commands and name the others by topic, without importing any."""
+        with formatter.section("Start with these"):
+            formatter.write_dl(list(FIRST_COMMANDS.items()))
+        rows = []
+        for topic, commands in SECTIONS.items():
+            names = [name for name in commands if name not in FIRST_COMMANDS]
+            rows.append((topic, " ".join(names)))
+        with formatter.section("More commands"):
+            formatter.write_dl(rows)
 
 
 @click.group(
@@ -179,16 +173,7 @@ class LazyGroup(click.Group):
 def group(ctx: click.Context, cluster: str, state_dir: str | None, node: str | None) -> None:
     """Develop, run and manage games on ConnServer, an authoritative multiplayer game server.
 
-    Run `cs-cluster COMMAND --help` for the options of a command.
-
-    \b
-    Examples:
-      cs-cluster new mygame
-      cd mygame
-      cs-cluster dev
-      cs-cluster up cluster.toml
-      cs-cluster status
-      cs-cluster send '{"msg":"ping"}'
+    `cs-cluster COMMAND --help` explains a command, with examples.
     """
     ctx.ensure_object(dict).update(cluster=cluster, state_dir=state_dir, node=node)
 
