@@ -61,8 +61,8 @@ def _run(caller: Caller, plan: Plan, victim: Victim, job: Job) -> DrillOutcome:
     final_chart = chart(result.course.stopped_at)
     job.progress = lambda: final_chart
     return DrillOutcome(
-        **asdict(result.verdict.summary()),
+        **asdict(result.report.summary()),
         killed=victim.names,
-        examples=list(result.verdict.examples),
+        examples=list(result.report.examples),
         complete=result.course.drained,
     )

@@ -27,7 +27,7 @@ class Pause(AdminRecord):
 
 
 class DrillSummary(AdminRecord):
-    """The counts of a `Verdict`."""
+    """The counts of a `DrillReport`."""
 
     acked: int
     lost: int
@@ -51,7 +51,7 @@ class Membership:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class DrillReport:
     """The result of a drill. `pause_ms`: p50, p99 and maximum over the sessions of the longest time without
     an acknowledgement after the kill."""
 
@@ -149,11 +149,11 @@ class Judge:
         """Whether each of these sessions has got an acknowledgement after `at`."""
         return all(self._times.get(name, [at])[-1] > at for name in sessions)
 
-    def verdict(self, killed_at: float, ended_at: float, sessions: Sequence[str]) -> Verdict:
+    def report(self, killed_at: float, ended_at: float, sessions: Sequence[str]) -> DrillReport:
         """Compute the result; `sessions`: those whose pauses are measured."""
         lost, duplicated = self._lost(), self._duplicated()
         pauses = sorted(self._pause(name, killed_at, ended_at) for name in sessions)
-        return Verdict(
+        return DrillReport(
             acked=self.acknowledged,
             lost=len(lost),
             duplicated=len(duplicated),

@@ -12,7 +12,7 @@ from typing import Final
 
 from connserver import system
 from connserver.admin.client import Admin
-from connserver.admin.drill.judge import Judge, Verdict
+from connserver.admin.drill.judge import DrillReport, Judge
 from connserver.admin.drill.load import Course, Load, Plan
 from connserver.admin.drill.session import DrillSession
 from connserver.admin.drill.targets import (
@@ -51,7 +51,7 @@ class DrillResult:
 
     victim: Victim
     course: Course
-    verdict: Verdict
+    report: DrillReport
 
 
 # The console draws the drill while it runs, so it calls `prepare_drill` and `run_drill` itself.
@@ -112,7 +112,7 @@ def run_drill(
     finally:
         _delete_players(admin, plan.players, say)
     names = [session.name for session in plan.senders]
-    return DrillResult(victim, course, plan.judge.verdict(course.killed_at, course.stopped_at, names))
+    return DrillResult(victim, course, plan.judge.report(course.killed_at, course.stopped_at, names))
 
 
 def _delete_players(admin: Admin, players: Sequence[str], say: Callable[[str], None]) -> None:

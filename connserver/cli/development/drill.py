@@ -6,7 +6,7 @@ from typing import get_args
 
 import click
 
-from connserver.admin.drill.judge import Verdict
+from connserver.admin.drill.judge import DrillReport
 from connserver.admin.drill.load import Plan
 from connserver.admin.drill.run import drill
 from connserver.admin.drill.targets import KillTarget, Victim
@@ -85,28 +85,28 @@ def drill_command(
     with admin(context) as cluster:
         result = drill(cluster, kill, group, per_s, seconds, approve=approve, say=say)
     if as_json:
-        print_json(result.verdict.summary())
+        print_json(result.report.summary())
     else:
-        echo(report(result.verdict, ", ".join(result.victim.names)))
-    for example in result.verdict.examples:
+        echo(format_report(result.report, ", ".join(result.victim.names)))
+    for example in result.report.examples:
         say(example)
     if not result.course.drained:
         say("at the end, some operations had no reply, or had not reached all members")
-    return int(not result.verdict.good)
+    return int(not result.report.good)
 
 
-def report(verdict: Verdict, names: str) -> str:
+def format_report(report: DrillReport, names: str) -> str:
     """Format the result of a drill that killed the processes `names`."""
-    p50, p99, longest = verdict.pause_ms
+    p50, p99, longest = report.pause_ms
     lines = [
         f"killed      {names}",
-        f"acked       {verdict.acked}",
-        f"lost        {verdict.lost}",
-        f"duplicated  {verdict.duplicated}",
+        f"acked       {report.acked}",
+        f"lost        {report.lost}",
+        f"duplicated  {report.duplicated}",
         f"pause       p50 {p50} ms, p99 {p99} ms, max {longest} ms",
     ]
-    if verdict.doubted:
-        lines.append(f"in doubt    {verdict.doubted} (no reply, because their session expired)")
-    if verdict.refused:
-        lines.append(f"refused     {verdict.refused} (the last with {verdict.last_refusal})")
+    if report.doubted:
+        lines.append(f"in doubt    {report.doubted} (no reply, because their session expired)")
+    if report.refused:
+        lines.append(f"refused     {report.refused} (the last with {report.last_refusal})")
     return "\n".join(lines)

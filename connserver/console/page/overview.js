@@ -9,7 +9,7 @@ import { ago, count, formatTime } from "./words.js";
 
 const SHOWN_EVENTS = 6;
 
-const Verdict = ({ tone, label, title, text }) => html`
+const Headline = ({ tone, label, title, text }) => html`
   <header class=${`verdict ${tone}`}>
     <div role="status">
       ${label && html`<p class="label">${label}</p>`}
@@ -56,7 +56,7 @@ export const Overview = () => html`
   <${Subscribe} cell=${live}>${(state) => {
     const summary = verdict(state), { status, jobs, events, problem } = state;
     return html`
-      <${Verdict} ...${summary} />
+      <${Headline} ...${summary} />
       <${OtherAlerts} alerts=${summary.others} />
       ${status && html`
         <div class=${problem ? "old" : ""}>

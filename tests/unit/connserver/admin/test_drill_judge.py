@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from connserver.admin.drill.judge import Judge, Verdict, percentile
-from connserver.cli.development.drill import report
+from connserver.admin.drill.judge import DrillReport, Judge, percentile
+from connserver.cli.development.drill import format_report
 
 ROOMS = {"s0": "r", "s1": "r", "witness": "r", "other": "q"}
 
@@ -28,18 +28,18 @@ def one(judge: Judge, number: int, at: float, *, given: tuple[str, ...] = ("s0",
         judge.saw(name, number, f"op{number}")
 
 
-def verdict(judge: Judge) -> Verdict:
-    return judge.verdict(0.5, 1.0, ["s0", "s1"])
+def report(judge: Judge) -> DrillReport:
+    return judge.report(0.5, 1.0, ["s0", "s1"])
 
 
 def test_all_well() -> None:
-    found = verdict(good())
+    found = report(good())
     assert found.good
     assert (found.acked, found.lost, found.duplicated, found.examples) == (10, 0, 0, ())
 
 
 def test_a_drill_without_operations_fails() -> None:
-    assert not verdict(Judge(ROOMS)).good
+    assert not report(Judge(ROOMS)).good
 
 
 def lost_for_all(judge: Judge) -> None:
@@ -85,7 +85,7 @@ def hole_that_nobody_acknowledged(judge: Judge) -> None:
 def test_a_lost_operation_is_counted_once(harm: Callable[[Judge], None]) -> None:
     judge = good()
     harm(judge)
-    found = verdict(judge)
+    found = report(judge)
     assert (found.lost, found.duplicated) == (1, 0), found.examples
     assert not found.good and len(found.examples) == 1
 
@@ -103,7 +103,7 @@ def run_twice(judge: Judge) -> None:
 def test_a_duplicate_is_counted(harm: Callable[[Judge], None]) -> None:
     judge = good()
     harm(judge)
-    found = verdict(judge)
+    found = report(judge)
     assert (found.lost, found.duplicated) == (0, 1), found.examples
     assert not found.good
 
@@ -114,7 +114,7 @@ def test_a_reported_gap_is_no_loss() -> None:
         one(judge, number, 1.1, given=("s0", "witness"))
     judge.skipped("s1", 11, 12)
     judge.saw("s1", 13, "op13")
-    assert verdict(judge).good
+    assert report(judge).good
 
 
 def test_after_joining_again_a_member_must_get_only_later_events() -> None:
@@ -122,18 +122,18 @@ def test_after_joining_again_a_member_must_get_only_later_events() -> None:
     one(judge, 11, 1.1, given=("s0", "witness"))
     judge.joined("s1", 11)
     one(judge, 12, 1.2)
-    assert verdict(judge).good
+    assert report(judge).good
     one(judge, 13, 1.3, given=("s0", "witness"))
-    assert verdict(judge).lost == 1
+    assert report(judge).lost == 1
 
 
 def test_operations_in_doubt_are_neither_lost_nor_acknowledged() -> None:
     judge = good()
     judge.doubted("op11")
     judge.refused("op12", "forbidden")
-    found = verdict(judge)
+    found = report(judge)
     assert (found.good, found.doubted, found.refused) == (True, 1, 1)
-    words = report(found, "w-n1-0")
+    words = format_report(found, "w-n1-0")
     assert "in doubt    1" in words and "refused     1" in words and "killed      w-n1-0" in words
 
 
@@ -143,10 +143,10 @@ def test_the_pause_is_the_longest_gap_that_ended_after_the_kill() -> None:
         judge.acked("s0", f"a{at}", 1, at)
     for at in (2.0, 2.1, 2.2):
         judge.acked("s1", f"b{at}", 1, at)
-    found = judge.verdict(2.05, 2.75, ["s0", "s1"])
+    found = judge.report(2.05, 2.75, ["s0", "s1"])
     assert found.pause_ms == (400, 550, 550), "s1 was never answered again"
     assert judge.acked_since(2.05, ["s0", "s1"]) and not judge.acked_since(2.3, ["s0", "s1"])
-    assert judge.verdict(2.05, 2.75, ["witness"]).pause_ms == (700, 700, 700), "never answered at all"
+    assert judge.report(2.05, 2.75, ["witness"]).pause_ms == (700, 700, 700), "never answered at all"
 
 
 def test_ranks() -> None:

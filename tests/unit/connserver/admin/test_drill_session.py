@@ -249,9 +249,9 @@ def test_an_event_received_twice_fails_the_drill(run: Run) -> None:
         line.reply(sent, seq=4)
         while story.session.pending:
             await asyncio.sleep(0)
-        assert judge.verdict(0, 1, ["s0"]).good
+        assert judge.report(0, 1, ["s0"]).good
         line.event(4, "s0/1")
-        assert judge.verdict(0, 1, ["s0"]).duplicated == 1
+        assert judge.report(0, 1, ["s0"]).duplicated == 1
 
     run(story)
 
