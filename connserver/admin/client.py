@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from connserver import system
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.polling import Clock, attempts
+from connserver.admin.restore.journal import has_journal
 from connserver.admin.roles import OPERATOR, Operator, login_name
 from connserver.cluster.admin_api.base import Page, Request, RunsOn
 from connserver.cluster.admin_api.status import ListRoutes, describe_operation
@@ -346,6 +347,11 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     try:
         supervisor = holder(folder / LOCK_FILE)
     except ClusterError:
+        if has_journal(config):  # `up` is refused on a machine that has not learned the outcome
+            return (
+                f"the cluster {name!r} is not running on this host, because a restore is unfinished; "
+                "repeat the `cs-cluster restore` command"
+            )
         failure, task = describe_failure(folder), read_task(folder)
         remedy = f"start it with `cs-cluster up {system.shell_words(str(config.file))}`"
         if failure and task is not None and task.record.kind == "restore":  # `up` would start without data

@@ -2,12 +2,16 @@
 
 Invariant: the leader loads the backup only when every machine has stopped with a journal. One that misses the
 outcome therefore stays stopped, instead of serving the former data.
+
+A deployment has each server start by itself when the connection ends. A restore cannot: only the leader knows
+whether it has committed, and the stopped machines have no way to ask it. This command reconnects instead.
 """
 
 from __future__ import annotations
 
 import shutil
 import signal
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,6 +27,7 @@ from connserver.admin.deploy.ssh import ConnectionLost, Server
 from connserver.admin.deploy.survey import survey
 from connserver.admin.deploy.upload import Metered, run_stage
 from connserver.admin.operations import Progress
+from connserver.admin.polling import Clock, attempts
 from connserver.admin.restore.journal import Journal, Order
 from connserver.admin.restore.local import RestoreResult
 from connserver.admin.restore.planning import Plan
@@ -37,6 +42,14 @@ CONTINUES: Final = "A restore that has begun continues on the server; see `cs-cl
 NO_REPLY: Final = (
     "the restore has failed; see above. If the server runs ConnServer 0.7.0 or older, deploy first"
 )
+
+HOW_TO_RESUME: Final = (
+    "repeat this command without --yes. It offers to end the unfinished restore and start the game. If it "
+    "shows a new restore instead, this one has ended, so decline"
+)
+RECONNECT_TIMEOUT_S: Final = 60.0
+RECONNECT_INTERVAL_S: Final = 10.0
+"""Long enough for `ufw limit ssh`, which allows five logins in 30 seconds."""
 
 ResultT = TypeVar("ResultT")
 
@@ -82,7 +95,10 @@ class Machine:
 class DeployedGame:
     """A game on its servers, with the methods of `LocalGame`."""
 
-    def __init__(self, config: ClusterConfig, machines: Sequence[Machine], progress: Progress) -> None:
+    def __init__(
+        self, config: ClusterConfig, machines: Sequence[Machine], progress: Progress, clock: Clock = time
+    ) -> None:
+        self._clock = clock
         self._config = config
         self._progress = progress
         self._states = {machine: machine.run("inspect", Request(), MachineState) for machine in machines}
@@ -146,14 +162,17 @@ class DeployedGame:
     def resume(self, order: Order) -> RestoreResult:
         """See `LocalGame`."""
         with self._uninterrupted():
-            self._resume_all(order)
-        return self._machine_of(order.leader).run("await", Request(Journal(order)), RestoreResult)
+            outcome = self._resume_all(order)
+        return self._await_result(outcome)
 
     def _restore_several(self, order: Order) -> RestoreResult:
         leader = self._machine_of(order.leader)
         request = Request(Journal(order))
         try:
             leader.run("check", request, object)
+        except ConnectionLost as error:
+            self.discard(order)
+            raise ClusterError(f"{error}. Nothing was stopped or restored") from None
         except ClusterError:
             self.discard(order)
             raise
@@ -162,13 +181,24 @@ class DeployedGame:
                 self._stop_and_load(order)
             except ClusterError as error:
                 self._progress.say(f"Failed: {error}")
-                if not self._resume_all(order).is_committed:
+                outcome = self._resume_all(order)
+                if not outcome.is_committed:
                     raise ClusterError(
                         f"{error}. Nothing was restored, and the game keeps its data"
                     ) from None
             else:
-                self._resume_all(order)
-        return leader.run("await", request, RestoreResult)
+                outcome = self._resume_all(order)
+        return self._await_result(outcome)
+
+    def _await_result(self, outcome: Journal) -> RestoreResult:
+        order = outcome.order
+        try:
+            return self._machine_of(order.leader).run("await", Request(Journal(order)), RestoreResult)
+        except ConnectionLost as error:
+            raise ClusterError(
+                f"{error}. {_describe_outcome(outcome)}, and every machine has started; see `cs-cluster "
+                "status` there. Repeating this command would begin another restore"
+            ) from None
 
     def _stop_and_load(self, order: Order) -> None:
         leader = self._machine_of(order.leader)
@@ -184,21 +214,43 @@ class DeployedGame:
 
     def _resume_all(self, order: Order) -> Journal:
         """The leader comes first, so that a journal remains somewhere until every machine has started."""
-        repeat = "repeat this command when the machine works again"
-        try:
-            outcome = self._machine_of(order.leader).run("resume", Request(Journal(order)), Journal)
-        except ClusterError as error:
-            raise ClusterError(f"{error}. The game may be STOPPED, but no data is lost; {repeat}") from None
-        problems = []
-        for machine in self._followers(order):
-            try:
-                machine.run("resume", Request(outcome), object)
-            except ClusterError as error:
-                problems.append(str(error))
+        leader = self._machine_of(order.leader)
+        outcomes, problems = self._resume_each([leader], Journal(order))
         if problems:
-            state = "The game data is restored" if outcome.is_committed else "Nothing was restored"
-            raise ClusterError(f"{'. '.join(problems)}. {state}, but not every machine has started; {repeat}")
+            raise ClusterError(
+                f"{problems[0]}. The game may be STOPPED, and does not start by itself. No data is lost. "
+                f"When all machines work and can be reached, {HOW_TO_RESUME}"
+            )
+        outcome = outcomes[0]
+        _, problems = self._resume_each(self._followers(order), outcome)
+        if problems:
+            raise ClusterError(
+                f"{'. '.join(problems)}. {_describe_outcome(outcome)}, but not every machine has started, so "
+                f"the game may be STOPPED. When all machines work and can be reached, {HOW_TO_RESUME}"
+            )
         return outcome
+
+    def _resume_each(self, machines: Sequence[Machine], journal: Journal) -> tuple[list[Journal], list[str]]:
+        """Return the answers of the machines that have started, and the errors of the others.
+
+        The stage is idempotent. Machines are retried in turns, so that a dead one does not hold up the rest.
+        """
+        answers: dict[Machine, Journal] = {}
+        errors: dict[Machine, ClusterError] = {}
+        pending = machines
+        for left_s in attempts(self._clock, RECONNECT_TIMEOUT_S, RECONNECT_INTERVAL_S):
+            for machine in pending:
+                errors.pop(machine, None)
+                try:
+                    answers[machine] = machine.run("resume", Request(journal), Journal)
+                except ClusterError as error:
+                    errors[machine] = error
+            pending = [machine for machine, error in errors.items() if isinstance(error, ConnectionLost)]
+            if not pending:
+                break
+            if left_s:
+                self._progress.say("A connection has failed. Reconnecting to start the game.")
+        return [*answers.values()], [str(error) for error in errors.values()]
 
     def _machine_of(self, node: str) -> Machine:
         for machine, state in self._states.items():
@@ -214,6 +266,12 @@ class DeployedGame:
         before = signal.signal(signal.SIGINT, signal.SIG_IGN)
         try:
             self._progress.say("Ctrl-C is ignored until the game has started again.")
+            # Said in advance, because a computer that loses its power prints no error.
+            self._progress.say("If this command is cut off, the game can stay stopped until you repeat it.")
             yield
         finally:
             signal.signal(signal.SIGINT, before)
+
+
+def _describe_outcome(outcome: Journal) -> str:
+    return "The game data is restored" if outcome.is_committed else "Nothing was restored"

@@ -27,7 +27,7 @@ from connserver.admin.restore.planning import plan_restore
 from connserver.admin.restore.runner import Runner
 from connserver.admin.restore.saving import Heads, log_heads
 from connserver.admin.restore.source import Fetched, Selection
-from connserver.admin.restore.switch import present_id
+from connserver.admin.restore.switch import await_restore, present_id
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError, ConnServerError
@@ -103,6 +103,10 @@ def _run(config: ClusterConfig, stage: str, request: Request) -> object:
     assert request.journal is not None
     order = request.journal.order
     run_step = partial(steps.run_step, config, progress=progress)
+    if stage == "resume" and is_restoring(config):
+        # The connection was cut during "stop" or "load", whose detached task is still running.
+        progress.say("Waiting for the step that is still running")
+        await_restore(config)
     result: object = None
     match stage:
         case "discard":
