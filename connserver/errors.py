@@ -228,10 +228,7 @@ class DatabaseUnreachable(StorageError):
 
 
 class AwaitingSplit(StorageError):
-    """The worker of a new group has loaded its objects, and cannot serve until `group` is split.
-
-    Release 0.3.0 does not know `code`, and recognizes this state by the message. Never change it.
-    """
+    """The worker of a new group has loaded its objects, and cannot serve until `group` is split."""
 
     code: ClassVar[str] = "awaiting_split"
     """The `reason_code` of the worker's process."""

@@ -27,7 +27,7 @@ from connserver.cluster.admin_api.topology import (
     SpreadGroups,
     UpgradeFinished,
 )
-from connserver.cluster.feature_levels import FeatureLevel, refuse_unfinished
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.messages import (
     Forward,
     ForwardReply,
@@ -155,6 +155,7 @@ class GossipNode:
         self._impairments = Impairments(Checks(archive.state, probes))
         self._cold_start = ColdStart(self.node_placement.placement, now)
         self._machine = Machine(probes.cores, probes.idle_cpu_s, now)
+        self._is_new = startup.placement is None and not startup.placement_damaged
         self._logs = logs
         self._archive = ArchiveChoice(startup.archive, startup.wall_ms)
         self._stored_archive = StoreArchive(startup.archive.current, startup.archive.proposal)
@@ -360,14 +361,12 @@ class GossipNode:
 
     def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
         """From now on groups are spread evenly over the nodes."""
-        refuse_unfinished(self.peering.level)
         self._view.spreads = True
         self._updates.changed(Urgency.AT_ONCE)
         return Empty()
 
     def _prepare_group(self, request: PrepareGroup, now: float) -> Empty:
         """Let all nodes have logs and workers for a group that will come from a split."""
-        refuse_unfinished(self.peering.level, FeatureLevel.SPLIT)
         groups = Groups(tuple(request.firsts))
         known, move = self._view.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
@@ -526,6 +525,9 @@ class GossipNode:
         if decision.placement is not None:
             if decision.is_first and self.peering.common_level() > self.peering.level:
                 self._activate_level(self.peering.common_level())
+            if self.peering.level == OLDEST and self._is_new:
+                # It has started at this level without storing it. A placement alone would look like old data.
+                self._effects.append(StoreLevel(OLDEST))
             self._effects.append(StorePlacement(decision.placement))
             self._effects.append(LogNote("info", "placement.decided", {"digest": decision.placement.digest}))
             self._updates.changed(Urgency.AT_ONCE)

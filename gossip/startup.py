@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.release import release
 from connserver.config import Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
@@ -60,7 +60,7 @@ class StartupState(Struct, frozen=True, kw_only=True):
     clock: Callable[[], float]
     timing: MembershipTiming = field(default_factory=MembershipTiming)
     crashes: Sequence[WorkerCrash] = ()
-    level: int = FeatureLevel.FIRST
+    level: int = OLDEST
     settings: StartupSettings = field(default_factory=StartupSettings)
     archive: StartupArchive = field(default_factory=StartupArchive)
 
@@ -81,7 +81,7 @@ def read_startup_state(
         identity=identity_of(config, node, boot),
         incarnation=folder.next_incarnation(),
         boot=boot,
-        level=folder.level(),
+        level=folder.starting_level(),
         placement=placement,
         placement_damaged=damaged,
         wall_ms=lambda: round(time.time() * 1000),

@@ -11,10 +11,14 @@ starts at the highest feature level that all its nodes support.
 
 To send or write something new, add a feature level here and check it where the new data is *created*:
 
-    if self.host.level >= FeatureLevel.HTTP:
+    if self.host.level >= FeatureLevel.RESTORES:
 
-Existing data is read, and operations in progress are completed, at any feature level. A process uses the
-first one from its start until it learns the active one. A new field that readers can ignore needs no check.
+Existing data is read, and operations in progress are completed, at any feature level. A process uses `OLDEST`
+from its start until it learns the active one. A new field that readers can ignore needs no check.
+
+The levels below `OLDEST` are *retired*: this release reads their data, but cannot limit itself to them. It
+refuses to upgrade or join a cluster that is running at one. After a full stop, each node raises its stored
+level to `OLDEST` as it starts.
 """
 
 from __future__ import annotations
@@ -70,12 +74,16 @@ KNOWN: Final = max(FeatureLevel)
 """The highest feature level that this release supports."""
 OLDEST: Final = FeatureLevel.UPDATES
 """The lowest feature level at which this release runs. No code checks for it, or for a lower one."""
+OLDEST_RELEASE: Final = "0.7.0"
+"""The release that introduced `OLDEST`, and so the oldest one that can run beside this one."""
 LOG_FORMATS: Final = {FeatureLevel.FIRST: 3, FeatureLevel.RECONFIGURATION: 4}
 """The format of new write-ahead log segments, keyed by the feature level that introduces it."""
 SCHEMAS: Final = {FeatureLevel.FIRST: "0004"}
 """The version of the PostgreSQL schema, keyed by the feature level that introduces it."""
 LEVEL_FILE: Final = "level"
 """The file in a node's directory where `gossip.placement.node_folder` stores the active feature level."""
+RAISED_FROM: Final = "raised_from"
+"""The key in that file for the retired level that a start has replaced. Finishing the upgrade removes it."""
 
 
 def at(level: int, values: Mapping[FeatureLevel, T]) -> T:
@@ -83,30 +91,38 @@ def at(level: int, values: Mapping[FeatureLevel, T]) -> T:
     return values[max(since for since in values if since <= level)]
 
 
-def refuse_unfinished(level: int, needed: FeatureLevel = FeatureLevel.RECONFIGURATION) -> None:
-    """Raise ClusterError if the active `level` is below `needed`, so that an earlier release may still run.
-
-    `needed` is `FeatureLevel.RECONFIGURATION` for moving groups between nodes, and `FeatureLevel.SPLIT` for
-    splitting them.
-    """
-    if level < needed:
-        what = "groups can be split" if needed == FeatureLevel.SPLIT else "replicas can move between nodes"
+def refuse_retired_level(level: int) -> None:
+    """Raise ClusterError if this release cannot run in a cluster whose active feature level is `level`."""
+    if level < OLDEST:
         raise ClusterError(
-            f"{what} when the upgrade is finished: run `cs-cluster upgrade` of the new version on each "
-            "machine, then `cs-cluster upgrade --finish`"
+            f"the running cluster has not finished an upgrade to ConnServer {OLDEST_RELEASE} (its feature "
+            f"level is {level}, not {OLDEST}), so this version cannot run in it. To keep the game online, "
+            f"upgrade one release at a time, and run `cs-cluster upgrade --finish` with {OLDEST_RELEASE} "
+            "first. Or take a backup, run `cs-cluster down` on all machines, and then start or deploy this "
+            f"version; after that, only the backup leads back to a release before {OLDEST_RELEASE}"
         )
 
 
 def stored_feature_level(folders: Iterable[Path]) -> int | None:
     """Return the highest feature level stored in these node directories, or None if all nodes are new.
 
-    The nodes may be running. Damaged files are left for their gossip processes to report.
+    The nodes may be running. Damaged files are left for their gossip processes to report. The level can be
+    a retired one until they have started with this release.
     """
-    return max(filter(None, map(_read_stored_level, folders)), default=None)
+    levels = (_read_stored_level(folder, "level") for folder in folders)
+    return max(filter(None, levels), default=None)
 
 
-def _read_stored_level(folder: Path) -> int | None:
+def finished_feature_level(folders: Iterable[Path]) -> int | None:
+    """Like `stored_feature_level`, but without the raise to `OLDEST`, so it shows who wrote the data."""
+    levels = (_read_stored_level(folder, RAISED_FROM) for folder in folders)
+    return max(filter(None, levels), default=None)
+
+
+def _read_stored_level(folder: Path, preferred_key: str) -> int | None:
     try:
-        return int(json.loads((folder / LEVEL_FILE).read_bytes().partition(b"\n")[0])["level"])
+        document = json.loads((folder / LEVEL_FILE).read_bytes().partition(b"\n")[0])
+        key = preferred_key if preferred_key in document else "level"
+        return int(document[key])
     except (OSError, ValueError, KeyError, TypeError):
         return FeatureLevel.FIRST if (folder / "placement").exists() else None

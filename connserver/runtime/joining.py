@@ -33,6 +33,7 @@ from connserver.config import (
 )
 from connserver.config.serialization import from_text
 from connserver.errors import ClusterError, WireError
+from connserver.runtime.level_probe import refuse_retired_cluster
 from connserver.runtime.process import ProcessOptions
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
@@ -59,7 +60,7 @@ class NoAnswer(ClusterError):
 def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration:
     """Get the configuration from the node with this host and `gossip_port`.
 
-    NoAnswer if it cannot be reached; another ClusterError if it refuses.
+    NoAnswer if it cannot be reached; another ClusterError if it refuses, or runs at a retired feature level.
     """
     assert secrets.cluster_secret_file is not None
     addresses = RESOLVER.find(node.host, node.port + 1, JOIN_TIMEOUT_S)
@@ -76,6 +77,7 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
         context.destroy(linger=0)
     if answer.error:
         raise ClusterError(f"node {answer.node} at {node} rejected this gateway: {answer.error}")
+    refuse_retired_cluster(from_text(answer.config).cluster.name, [node], secrets.cluster_secret_file)
     return answer
 
 

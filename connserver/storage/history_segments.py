@@ -2,8 +2,8 @@
 
 Deleting rows returns no space to the file system, so a large history is stored in *segments*: the table
 `history` itself, which is the oldest, and numbered tables that inherit from it. Queries on `history` see them
-all, archivers write to the newest, and the oldest is dropped whole. Earlier releases address rows by `ctid`,
-which is not unique across tables, so further segments need `FeatureLevel.UPDATES`.
+all, archivers write to the newest, and the oldest is dropped whole. A row's `ctid` is not unique across
+segments.
 
 Invariants:
 

@@ -16,7 +16,7 @@ from typing import Final
 import psycopg
 from msgspec import Struct
 
-from connserver.cluster.feature_levels import KNOWN, SCHEMAS, FeatureLevel, at
+from connserver.cluster.feature_levels import KNOWN, OLDEST, SCHEMAS, at
 from connserver.errors import StorageError
 from connserver.protocol.ids import PARTITIONS, even_groups
 from connserver.storage.connection import (
@@ -75,7 +75,10 @@ def ensure_schema(
         require_utf8(connection, dsn)
         current = _read_version(connection)
         _refuse_newer(current, dsn)
-        needed = at(KNOWN if level is None and current is None else level or FeatureLevel.FIRST, SCHEMAS)
+        is_new_cluster = level is None and current is None
+        # The stored level may still be a retired one, because the gossip process raises it as it starts.
+        active_level = KNOWN if is_new_cluster else max(level or OLDEST, OLDEST)
+        needed = at(active_level, SCHEMAS)
         if current is not None and current >= needed:
             _check_cluster(connection, dsn, cluster_name, groups)
             return SchemaInfo(current, cluster_name, groups, created=False, migrated_from=None)

@@ -18,7 +18,6 @@ import msgspec
 
 from connserver import telemetry
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage, HostUsage
-from connserver.cluster.feature_levels import FeatureLevel, stored_feature_level
 from connserver.config import ClusterConfig, Locations
 from connserver.config.active_settings import active_config
 from connserver.errors import StorageError
@@ -180,19 +179,10 @@ class DiskWatch:
     def _trim(self, connection: BoundedConnection, budget: float, room: float) -> bool:
         """Return whether rows were lost."""
         from connserver.storage.history_segments import (
-            clear_history,
-            find_reader,
-            read_segments,
             trim_history,
         )
 
-        if (stored_feature_level(self._nodes) or 0) >= FeatureLevel.UPDATES:
-            return trim_history(connection, budget, self._config.storage.history_days, room)
-        # Without segments it can only go as a whole, so that is the last resort.
-        is_urgent = room < 0 and read_segments(connection)[0].size > budget and not find_reader(connection)
-        if is_urgent:
-            clear_history(connection)
-        return is_urgent
+        return trim_history(connection, budget, self._config.storage.history_days, room)
 
     def _measure_disks(self, now: float) -> list[DiskUsage]:
         locations = Locations(self._config)

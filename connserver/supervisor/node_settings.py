@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system, telemetry
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
 from connserver.config.active_settings import begin, store_settings, stored_settings
 from connserver.config.checks import is_one_machine, lacks_secret
@@ -218,7 +218,7 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
     try:
         document = json.loads(system.read_file(file))
         version, nodes = document["version"], document["nodes"]
-        if document.get("level", 0) >= FeatureLevel.FIRST:
+        if "level" in document:  # releases without feature levels wrote another form
             return {str(node): from_text(text) for node, text in nodes.items()}
     except FileNotFoundError:
         version = "an earlier version"

@@ -31,11 +31,9 @@ def group_commit(rows: dict[str, GroupPosition]) -> int:
     return max((row.commit for row in rows.values() if row.era == era), default=0)
 
 
-def needs_recovery(rows: dict[str, GroupPosition]) -> bool | None:
-    """Whether a replica asks for `cs-cluster recover`; None if one of an earlier release may do so."""
-    if any(row.needs_recovery for row in rows.values()):
-        return True
-    return None if any(row.needs_recovery is None for row in rows.values()) else False
+def needs_recovery(rows: dict[str, GroupPosition]) -> bool:
+    """Whether a replica asks for `cs-cluster recover`."""
+    return any(row.needs_recovery for row in rows.values())
 
 
 def _member(name: str, row: GroupPosition | None, commit: int) -> ReplicaStatus:
@@ -73,8 +71,7 @@ def why(cluster: ClusterState, entry: RouteEntry) -> str:
             reasons.append(f"{name}: {row.problem}")
     lost = [name for name, row in rows.items() if row.status == RECOVERING]
     able = [row for row in rows.values() if row.status in ABLE]
-    if (repeats_advice := needs_recovery(rows)) is None:  # release 0.6.0 sends only the sentence
-        repeats_advice = any(RECOVER_COMMAND in text for text in reasons)
+    repeats_advice = needs_recovery(rows)  # that replica's problem already names the command
     if len(lost) > len(entry.replicas) // 2 and not repeats_advice:
         reasons.append(f"{' and '.join(lost)} have lost their logs: see `{RECOVER_COMMAND} {entry.group}`")
     elif len(able) > len(entry.replicas) // 2 and not any(row.ready for row in able):

@@ -8,7 +8,6 @@ commit there if the other replica fails.
 
 from __future__ import annotations
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import LeasePromise
 from gossip.consensus.protocol import (
@@ -191,11 +190,6 @@ class Learner(Recovery):
     def _on_earlier_config(self, sender: str, message: ReplicaMessage) -> None:
         """Tell a sender in an earlier configuration about the current one, and send the log on request."""
         if self.form_write or self.status in WITHOUT_LOG:
-            return
-        if (
-            self.host.level < FeatureLevel.RECONFIGURATION
-        ):  # the sender may run a release without CurrentConfig
-            self.send_higher(sender)
             return
         if type(message) is GetView or self.may_answer(sender):
             op, view = self._reconfig_point()
@@ -416,7 +410,7 @@ class Learner(Recovery):
         super().ask_peers()
         self.rounds += 1
         is_stuck = self.status is Status.RECOVERING and self.rounds % BROADCAST_EVERY == 0
-        if self.host.level >= FeatureLevel.RECONFIGURATION and (is_stuck or not self.peers):
+        if is_stuck or not self.peers:
             self.outgoing.publish(Recover(self.group, self.era, self.view, self.nonce))
 
     def _answers_own_recover(self, message: RecoverResponse) -> bool:

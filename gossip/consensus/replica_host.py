@@ -12,7 +12,7 @@ from dataclasses import replace
 from math import inf
 from random import Random
 
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import OLDEST
 from connserver.protocol.ids import GroupId
 from gossip.consensus.idle_bundles import IdleBundle, IdleBundles
 from gossip.consensus.leases import NO_LEASE, Beats, Lease, NodeLeases
@@ -80,7 +80,7 @@ class ReplicaHost:
         self.node = node
         self.boot = boot
         self.cluster_id = ""
-        self.level: int = FeatureLevel.FIRST
+        self.level: int = OLDEST
         self.timing = self._own_timing = timing
         self._peer_timings: dict[str, tuple[int, int]] = {}
         self._tick_s = timing.tick_ms / 1000

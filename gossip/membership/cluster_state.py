@@ -12,7 +12,7 @@ from typing import Final
 
 from connserver.cluster.capacity import suggested_groups
 from connserver.cluster.disk_usage import HostUsage, usage_in
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.messages import (
     ArchiveReplacement,
     CheckResults,
@@ -61,7 +61,7 @@ class ClusterState:
     """Why gossip processes had to exit, for nodes that have not started again since."""
     cuts: tuple[Cut, ...] = ()
     """Live nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
-    level: int = FeatureLevel.FIRST
+    level: int = OLDEST
     """The active feature level (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()
     """Nodes that must give up their replicas."""
@@ -170,7 +170,7 @@ class ClusterState:
     @cached_property
     def move(self) -> Move | None:
         """The group to reconfigure now, and its target nodes."""
-        if self.placement is None or self.is_isolated or self.level < FeatureLevel.RECONFIGURATION:
+        if self.placement is None or self.is_isolated:
             return None
         holders = [name for name in self.states if name not in self.leaving]
         placed = self.placement.groups[: len(self.groups)]  # excludes a group that is prepared for a split

@@ -10,7 +10,6 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import GOSSIP_URGENT_MS, SMALL_CLUSTER_NODES
 from gossip.membership.cluster_state import ClusterState
 
@@ -22,13 +21,6 @@ MAX_PAUSE_S: Final = 0.8
 def pause_for(nodes: int) -> float:
     """The pause in a cluster of this size."""
     return min(max(0, nodes - SMALL_CLUSTER_NODES) * PAUSE_PER_NODE_S, MAX_PAUSE_S)
-
-
-def may_economize(cluster: ClusterState) -> bool:
-    """Whether heartbeats may be paced and partial, which nodes of release 0.4.0 do not expect."""
-    if cluster.placement is None:  # a new cluster has not chosen its level yet
-        return all(record.level >= FeatureLevel.CLUSTER_TIME for record in cluster.records.values())
-    return cluster.level >= FeatureLevel.CLUSTER_TIME
 
 
 class HeartbeatPacing:
@@ -50,7 +42,7 @@ class HeartbeatPacing:
             self.has_news, self._news_sent_at = False, now
         # While nodes are being added, those that have not restarted yet have the timeouts of fewer nodes.
         sizes = (len(record.peers or ()) + 1 for record in cluster.records.values())
-        self._pause_s = pause_for(min(sizes)) if may_economize(cluster) else 0.0
+        self._pause_s = pause_for(min(sizes))
 
     def send_early(self) -> None:
         """The next heartbeat does not have to wait."""

@@ -12,15 +12,12 @@ from typing import Final
 
 from gossip.membership.cluster_state import ClusterState
 from gossip.membership.membership import Membership, NodeState
-from gossip.membership.pacing import may_economize
 
 WITNESSES: Final = 4
 
 
 def relayed_nodes(membership: Membership, cluster: ClusterState, cut_off: Collection[str]) -> set[str]:
     """The peers to list in the next heartbeat. `cut_off` are the nodes that have a link which is down."""
-    if not may_economize(cluster):
-        return {*membership.peers}
     ring = sorted(membership.peers, key=lambda name: (name < membership.node, name))
     healthy = [
         name

@@ -13,7 +13,6 @@ from math import inf
 from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.base import Request
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.limits import RECORD_TEXT_CHARS
 from connserver.protocol.ids import SPLIT_ERA, split_base_op
@@ -142,9 +141,9 @@ def _key(record: OperationRecord) -> StepKey:
 
 
 def _coordinator(cluster: ClusterState) -> str:
-    """The first node that is alive and serves. Nodes of release 0.3.0 perform no actions."""
+    """The first node that is alive and serves."""
     for name, state in cluster.states.items():
         record = cluster.current(name) if state == "alive" else None
-        if record is not None and not record.refusal and record.level >= FeatureLevel.INPUTS:
+        if record is not None and not record.refusal:
             return name
     return ""

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit, SplitGroup
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import GroupPosition, OperationRecord, RouteEntry
 from connserver.cluster.states import ABLE, FORMING, LIVING, ArchiveStateName
 from connserver.errors import AwaitingSplit
@@ -52,8 +51,8 @@ def split_steps(seen: Observation) -> Iterator[Step]:
 def _reservation(seen: Observation) -> list[int] | None:
     """The groups after the latest split that group 0 has reserved, or None if its primary does not say."""
     route = seen.routes[0]
-    record, worker = seen.cluster.current(route.node), seen.cluster.worker(route.node, 0)
-    if route.state != READY or record is None or worker is None or record.level < FeatureLevel.INPUTS:
+    worker = seen.cluster.worker(route.node, 0)
+    if route.state != READY or worker is None:
         return None
     return worker.reserved
 
@@ -69,7 +68,7 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
         return Step(_record(groups, 1, f"placing group {new}"), action)
     source, replicas = seen.routes[_source(groups)], cluster.placement.replicas(new)
     live = [name for name in replicas if cluster.states.get(name) in LIVING]
-    loading = [name for name in live if not _is_prepared(cluster, name, new, source.group)]
+    loading = [name for name in live if not _is_prepared(cluster, name, new)]
     text = f"loading group {new}: {len(live) - len(loading)} of {len(replicas)} workers are ready"
     logs = {name: row for name in live if (row := _position(cluster, name, new))}
     with_log = [name for name, row in logs.items() if row.status in ABLE and row.era >= SPLIT_ERA]
@@ -121,14 +120,11 @@ def _position(cluster: ClusterState, node: str, group: int) -> GroupPosition | N
     return next((row for row in record.positions if row.group == group), None) if record else None
 
 
-def _is_prepared(cluster: ClusterState, node: str, new: int, source: int) -> bool:
+def _is_prepared(cluster: ClusterState, node: str, new: int) -> bool:
     process = cluster.process(node, worker_name(node, new))
-    # Release 0.3.0 neither sends nor forwards `reason_code`, so only its sentence identifies the state.
-    return (
-        process is not None
-        and cluster.worker(node, new) is not None
-        and (process.reason_code == AwaitingSplit.code or process.reason == str(AwaitingSplit(source)))
-    )
+    if process is None or cluster.worker(node, new) is None:
+        return False
+    return process.reason_code == AwaitingSplit.code
 
 
 def _loading_problem(cluster: ClusterState, nodes: list[str], group: int) -> str:

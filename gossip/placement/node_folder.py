@@ -15,7 +15,14 @@ from pathlib import Path
 from typing import Any
 
 from connserver import system
-from connserver.cluster.feature_levels import KNOWN, LEVEL_FILE, FeatureLevel
+from connserver.cluster.feature_levels import (
+    KNOWN,
+    LEVEL_FILE,
+    OLDEST,
+    RAISED_FROM,
+    FeatureLevel,
+    finished_feature_level,
+)
 from connserver.cluster.release import release
 from connserver.errors import ClusterError
 from connserver.limits import INCARNATION_LIMIT
@@ -92,6 +99,17 @@ class NodeFolder:
                 "last"
             )
         return level
+
+    def starting_level(self) -> int:
+        """The feature level at which the node starts. A retired one is first raised on disk, so that its
+        release refuses the folder from now on. Raises the errors of `level`, and OSError."""
+        stored = self.level()
+        if stored >= OLDEST:
+            return stored
+        former = finished_feature_level([self.path])
+        if former is not None:  # a new node stores its first level together with the placement
+            _write(self.path / LEVEL_FILE, {"level": OLDEST, RAISED_FROM: former})
+        return OLDEST.value
 
     def keep_level(self, level: int) -> None:
         """Store a raised level, before it is used. OSError if that fails."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel, stored_feature_level
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel, finished_feature_level
 from connserver.config.plugin_manifest import check_needs
 from connserver.errors import PluginLoadError
 from connserver.plugin.imports.packages import PluginPackage, preferring
@@ -253,7 +253,7 @@ class PluginLoader:
             each.result or any(map(has_new_type, each.parameters)) for each in signatures
         ):
             return False  # it could not have loaded these types
-        level = stored_feature_level(self._node_dirs) or KNOWN
+        level = finished_feature_level(self._node_dirs) or KNOWN
         # 0.6.0 would have stored the retentions. They also identify a backup, which has no feature level.
         return level < FeatureLevel.RETRIES or bool(retentions_of(table))
 

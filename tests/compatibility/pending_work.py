@@ -1,6 +1,6 @@
 """Lets one release finish the work that another has begun in the game `ledger`.
 
-Arguments: `begin` or `finish`, a directory for the objects, and the earlier release's feature level. `begin`
+Arguments: `begin` or `finish`, a directory for the objects, and a feature level or 0 for the highest. `begin`
 stops in the middle of a payment, and prints the stored kinds. `finish` prints what the players have counted.
 """
 
@@ -18,7 +18,8 @@ from partition.testing.cluster import Image
 
 def main(step: str, folder: Path, level: int) -> object:
     world = TestWorld([Path(__file__).with_name("ledger")], partitions=2)
-    world._cluster.set_level(level)
+    if level:
+        world._cluster.set_level(level)
     file, gate = folder / "objects", folder / "gate"
     names = [next(f"u{n}" for n in count() if world.group_of(named_id("user", f"u{n}")) == g) for g in (0, 1)]
     if step == "finish":

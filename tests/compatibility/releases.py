@@ -63,6 +63,11 @@ class Release:
         """Return the copy that all tests share, so that its bytecode is compiled only once."""
         return cls(version, once(f"release-{version}", partial(cls.unpacked, version)))
 
+    @classmethod
+    def last(cls) -> Release:
+        """Return the only release to which a cluster can roll back."""
+        return cls.shared(RELEASES[-1])
+
     def copy_of_part(self, name: str) -> ModuleType:
         """Run a file of the release's `connserver.parts` on today's server, as a game's own copy of it."""
         spec = spec_from_file_location(f"copy_of_{name}", self.folder / "connserver" / "parts" / f"{name}.py")

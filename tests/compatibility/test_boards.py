@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import OLDEST
 from connserver.parts.ranking import boards as ranking_boards
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
@@ -85,8 +85,8 @@ def test_a_streak_continues_even_with_another_schedule(stored: Path, reward_at: 
     assert call(world, "player-0", "game.claim")["result"] == 2
 
 
-def test_the_release_continues_after_a_rollback(release: Release, stored: Path, tmp_path: Path) -> None:
-    world = load(game(), stored, FeatureLevel.SPLIT)
+def test_the_last_release_continues_after_a_rollback(stored: Path, tmp_path: Path) -> None:
+    world = load(game(), stored, OLDEST)
     start = len(world.steps)
     call(world, "player-9", "game.score", points=100)
     call(world, "player-1", "profile.set", name="Renamed")
@@ -98,7 +98,7 @@ def test_the_release_continues_after_a_rollback(release: Release, stored: Path, 
     handlers = {cause for step in world.steps[start:] for cause in step.causes}
     called = handlers & world._cluster.plugins.internals.keys()
     run_release(
-        release,
+        Release.last(),
         tmp_path / "world",
         f"""
 world = load(game(), file)

@@ -162,7 +162,7 @@ def test_an_earlier_version_keeps_its_conversions_until_it_is_edited(
     with stopped_cluster(release, game, EARLIER) as cluster:
         assert all(map(printed(cluster, "check").count, CHANGES))
         assert play(cluster.up()) == EARLIER
-        assert "upgrade --finish" in cluster.errors()
+        assert "upgrade --finish" in cluster.errors() and "the only way back" in cluster.errors()
         assert "upgrade --finish" in printed(cluster, "check", "--production")
         cluster.ask("upgrade", "--finish")
         assert "upgrade --finish" not in printed(cluster, "check", "--production")
@@ -227,6 +227,7 @@ def test_the_storing_release_is_recognized(
     for active in (level, KNOWN):
         with closing(NodeFolder(tmp_path)) as node:
             node.keep_level(active)
+            node.starting_level()
         versions = new_version_manager(load_cluster(file), tmp_path, 0)
         versions.load_from(store)
         versions.store_plugin_set(store, SystemObjects(store, TurnBuilder()))

@@ -20,6 +20,7 @@ from typing import Any
 import psutil
 import pytest
 
+from connserver.cluster.feature_levels import OLDEST, stored_feature_level
 from tests.compatibility.releases import Release, output_of, run_commands, run_python
 from tests.suites import NOT_APPLICABLE
 from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
@@ -245,6 +246,10 @@ def test_operators_see_the_same_state(today: Past, address: tuple[str, int]) -> 
         assert lost(then, now[command]) == [], command
     for command in SAME_KEYS:
         assert keys(today.printed[command]) - keys(now[command]) == set(), command
+
+
+def test_the_start_has_raised_the_feature_level_only_as_far_as_it_must(today: Past) -> None:
+    assert stored_feature_level([today.cluster.folder / "state" / "test" / "n1"]) == OLDEST
 
 
 def lost(then: Any, now: Any, path: str = "") -> list[str]:

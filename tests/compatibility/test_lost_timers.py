@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import KNOWN, OLDEST
 from connserver.testing import FakeStore, TestWorld
 from tests.compatibility import stuck_game
 from tests.compatibility.releases import Release, output_of, run_python
@@ -37,7 +37,7 @@ def upgraded(stored: Path, level: int) -> TestWorld:
     return world
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
+@pytest.mark.parametrize("level", [OLDEST, KNOWN])
 def test_every_chain_starts_again_without_a_login(stored: Path, level: int) -> None:
     world = upgraded(stored, level)
     assert len(world.all("ranked-ticket")) == 2 and world.all("race") and world.all("invite-code")
@@ -58,14 +58,14 @@ def test_every_chain_starts_again_without_a_login(stored: Path, level: int) -> N
 
 def test_a_match_that_has_lost_its_probes_too_starts_again(release: Release, tmp_path: Path) -> None:
     run_release(release, tmp_path / "world", "save(lose_timers('blitz.probe'), file)")
-    world = upgraded(tmp_path / "world", FeatureLevel.RETRIES)
+    world = upgraded(tmp_path / "world", OLDEST)
     world.advance(90)
     assert [race["phase"] for race in world.all("race").values()] == ["playing"]
     world.check()
 
 
-def test_the_release_continues_the_restarted_chains(release: Release, stored: Path, tmp_path: Path) -> None:
-    world = upgraded(stored, FeatureLevel.CLUSTER_TIME)
+def test_the_last_release_continues_the_restarted_chains(stored: Path, tmp_path: Path) -> None:
+    world = upgraded(stored, OLDEST)
     world.advance(2)
     save(world, tmp_path / "world")
     check = """
@@ -75,4 +75,4 @@ assert sum(player["prizes"] for player in world.all("player").values()) == 11
 assert not world.all("invite-code")
 world.check()
 """
-    run_release(release, tmp_path / "world", check)
+    run_release(Release.last(), tmp_path / "world", check)

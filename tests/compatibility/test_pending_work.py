@@ -8,20 +8,22 @@ from typing import Any
 
 import pytest
 
-from tests.compatibility.releases import Release, output_of, run_python
+from connserver.cluster.feature_levels import OLDEST
+from tests.compatibility.releases import RELEASES, Release, output_of, run_python
 
 SCRIPT = Path(__file__).with_name("pending_work.py")
 
 
-@pytest.mark.parametrize(
-    ("release", "level"), [("0.5.0", "7"), ("0.6.0", "8"), ("0.7.0", "9")], indirect=["release"]
-)
-@pytest.mark.parametrize("released_step", ["begin", "finish"], ids=["upgrade", "rollback"])
-def test_another_release_finishes_pending_work(
-    release: Release, level: str, released_step: str, tmp_path: Path
-) -> None:
+WITH_LOANS = RELEASES[RELEASES.index("0.5.0") :]
+UPGRADES = [(release, "begin") for release in WITH_LOANS]
+ROLLBACK = (RELEASES[-1], "finish")
+
+
+@pytest.mark.parametrize(("release", "released_step"), [*UPGRADES, ROLLBACK], indirect=["release"])
+def test_another_release_finishes_pending_work(release: Release, released_step: str, tmp_path: Path) -> None:
     def run(step: str) -> Any:
         environment = release.environment if step == released_step else None
+        level = "0" if step == released_step else str(OLDEST)
         return json.loads(output_of(run_python("-P", SCRIPT, step, tmp_path, level, environment=environment)))
 
     assert {"cs.timer", "cs.job", "cs.loan", "cs.parcel"} <= set(run("begin"))

@@ -1,10 +1,10 @@
-"""A shop of release 0.5.0, whose workers take turns with current ones until the upgrade is finished."""
+"""A shop of release 0.5.0 continues after an upgrade, a rollback to the last release, and the finish."""
 
 from pathlib import Path
 
 import pytest
 
-from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.feature_levels import OLDEST
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
 
@@ -52,19 +52,18 @@ store.refund(disputed)
 assert wallets() == [[2, True], [0, False]]
 """,
     f"""
-world = load(plugin, file, {FeatureLevel.CLUSTER_TIME:d})
-assert [redeem("bob", receipt) for receipt in (crown, late, "x")] == ["receipt_taken", None, "bad_receipt"]
+world = load(plugin, file, {OLDEST:d})
+assert [redeem("bob", receipt) for receipt in (gems, late, "x")] == ["receipt_taken", None, "bad_receipt"]
 store.refund(gems)
 assert wallets() == [[1, True], [1, False]]
-assert not world.all("shop-refusal") and not world.all("shop-unclaimed")
 """,
     """
 world = load(plugin, file)
 store.refund(late)
 assert wallets() == [[1, True], [0, False]]
 """,
-    f"""
-world = load(plugin, file, {FeatureLevel.RETRIES:d})
+    """
+world = load(plugin, file)
 store.reverse_refund(disputed)  # its operator may have returned the goods by hand
 assert not redeem("bob", crown)
 assert wallets() == [[1, False], [0, True]]
@@ -73,8 +72,8 @@ assert wallets() == [[1, False], [0, True]]
 
 
 @pytest.mark.parametrize("release", ["0.5.0"], indirect=True, scope="session")
-def test_both_releases_continue_each_others_purchases(release: Release, tmp_path: Path) -> None:
+def test_releases_continue_each_others_purchases(release: Release, tmp_path: Path) -> None:
     start = f"{Path(boards.__file__).read_text()}file = Path({str(tmp_path / 'world')!r})\n{GAME}"
-    for number, step in enumerate(STEPS):
-        environment = {} if number % 2 else release.environment
+    environments = (release.environment, None, Release.last().environment, None)
+    for step, environment in zip(STEPS, environments, strict=True):
         output_of(run_python("-P", "-c", start + step, environment=environment))

@@ -6,12 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from connserver.cluster.feature_levels import OLDEST
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
 
-pytestmark = pytest.mark.parametrize(
-    ("release", "level"), [("0.6.0", 8), ("0.7.0", 9)], indirect=["release"], scope="session"
-)
+pytestmark = pytest.mark.parametrize("release", ["0.6.0", "0.7.0"], indirect=True, scope="session")
 
 PROGRAM = """
 from connserver.world import Avatar, TileMap, World, WorldState
@@ -53,13 +52,11 @@ world.check()
 """
 
 
-def test_a_worlds_state_survives_an_upgrade_and_its_rollback(
-    release: Release, level: int, tmp_path: Path
-) -> None:
+def test_a_worlds_state_survives_an_upgrade_and_its_rollback(release: Release, tmp_path: Path) -> None:
     program = f"{Path(boards.__file__).read_text()}file = Path({str(tmp_path / 'world')!r})\n"
-    program += f"LEVEL = {level}\n{PROGRAM}"
+    program += f"LEVEL = {OLDEST}\n{PROGRAM}"
     seen = [
         output_of(run_python("-P", "-c", program, environment=environment)).splitlines()
-        for environment in (release.environment, None, release.environment)
+        for environment in (release.environment, None, Release.last().environment)
     ]
     assert seen == [[], ["[1, 2]", "[2]"], ["[3, 4]", "[4]"]]

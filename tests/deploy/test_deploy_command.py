@@ -300,6 +300,7 @@ class Version(NamedTuple):
     guild_type: str = "int"
     guild_code: str = ""
     storage: str = ""
+    tables: str = ""
 
 
 class Game:
@@ -322,7 +323,7 @@ class Game:
     def deploy(self, version: Version, *expected: str) -> None:
         """The output must have the `expected` texts in this order."""
         self.wanted, server, library = version, self.server, version.library
-        settings = SETTINGS.replace("[storage]", f"[storage]\n{version.storage}")
+        settings = SETTINGS.replace("[storage]", f"{version.tables}[storage]\n{version.storage}")
         server.write("cluster.toml", f'{settings}[[plugins]]\npath = "guild"\n')
         server.write("requirements.txt", f"dice=={library}" if library else "")
         vale = COUNTER.format(name="vale", schema=version.schema, type="int", library=library)
@@ -386,22 +387,26 @@ def test_releases_follow_each_other(game, table):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("release", "steps"),
+    ("table", "setting", "steps"),
     [
-        ("0.6.0", ["Reloading", "Restarting", "Applying the settings"]),  # it does not know the setting
-        (RELEASES[-1], ["Applying the settings", "Reloading", "Restarting"]),
+        # The last release does not know the first setting.
+        ("backup", "keep_steps_hours = 72", ["Reloading", "Restarting", "Applying the settings"]),
+        ("limits", "nesting_levels = 20", ["Applying the settings", "Reloading", "Restarting"]),
     ],
 )
-def test_a_server_of_an_earlier_release_gets_a_new_setting_while_a_library_is_removed(game, release, steps):
+def test_a_server_of_the_last_release_gets_a_new_setting_while_a_library_is_removed(
+    game, table, setting, steps
+):
     server = game.server
-    source = Release.unpacked(release, server.folder / "release").folder
+    source = Release.unpacked(RELEASES[-1], server.folder / "release").folder
     game.deploy(Version(1))
     # Start over with the same files, in an environment that has the release.
     server.run("cs-cluster service remove && rm -r /var/lib/connserver")
     (paths,) = server.home.glob("environments/*/lib/*/site-packages/source.pth")
     paths.write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
     server.run(f"cd {HOME}/game && cs-cluster service install --yes")
-    game.calls, setting = 0, "history_max_bytes = 5000000000"
-    game.deploy(Version(0, 2, guild_code=FAILS_IN_WORKERS, storage=setting), "Reloading", UNDONE)
-    game.deploy(Version(0, 2, storage=setting), *steps)
+    game.calls = 0
+    tables = f"[{table}]\n{setting}\n"
+    game.deploy(Version(0, 2, guild_code=FAILS_IN_WORKERS, tables=tables), "Reloading", UNDONE)
+    game.deploy(Version(0, 2, tables=tables), *steps)
     assert setting in server.run("cs-cluster config show")

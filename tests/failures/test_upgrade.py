@@ -16,6 +16,7 @@ import pytest
 
 from connserver.client import Client, ClientError, SyncClient
 from connserver.cluster.admin_api.status import UPGRADE_RESTARTS
+from connserver.cluster.feature_levels import OLDEST, stored_feature_level
 from connserver.cluster.release import release
 from connserver.supervisor.interface.task_file import running_task
 from tests.compatibility.releases import RELEASES, Release
@@ -146,6 +147,28 @@ def test_an_upgrade_from_the_last_release_under_load_loses_nothing(tmp_path: Pat
     plugin = Release.shared(RELEASES[-1]).folder / "tests/failures/plugin"
     with running_last_release(tmp_path, plugin) as world:
         loses_nothing(world, UpgradeFromRelease({}))
+
+
+@pytest.mark.timeout(600)
+def test_a_cluster_of_an_older_release_upgrades_only_with_a_full_stop() -> None:
+    older = Release.shared(RELEASES[-2])
+    with running(environment=older.environment, plugin=older.folder / "tests/failures/plugin") as world:
+        first = world.nodes["n1"]
+        first.environment = {}
+        assert "has not finished an upgrade" in first.run("upgrade", "--yes").stderr
+        run(first, "down")
+        assert "has not finished an upgrade" in first.run("up", "--detach").stderr
+        first.environment = older.environment
+        start(first)
+        wait_for("all groups", world.in_full, 180)
+
+        for node in world.nodes.values():
+            run(node, "down")
+            node.environment = {}
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(start, world.nodes.values()))
+        wait_for("all groups", world.in_full, 180)
+        assert {stored_feature_level([node.folder]) for node in world.nodes.values()} == {OLDEST}
 
 
 @pytest.mark.ci

@@ -19,7 +19,6 @@ from connserver.admin.backup.verify import verify_backup
 from connserver.admin.backup.write import dump_database
 from connserver.admin.host.checks.prerequisites import unused_budget
 from connserver.admin.host.deletions import deletions
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Cause, Image
 from connserver.config import Locations
 from connserver.errors import ClusterError, ConfigError
@@ -168,11 +167,10 @@ def test_a_budget_in_the_wrong_unit_is_refused(tmp_path: Path) -> None:
 class Host:
     """A host whose storage process restarts before each check."""
 
-    def __init__(self, archive, folder, *, level=FeatureLevel.UPDATES, cluster_id=ID, **storage):
+    def __init__(self, archive, folder, *, cluster_id=ID, **storage):
         self.config, self.dsn = configured(folder, **storage), archive.dsn
         self.node = Locations(self.config).node_dir("n1")
         (self.node / "log").mkdir(exist_ok=True)
-        (self.node / "level").write_text(json.dumps({"level": level}))
         (self.node / "placement").write_text(json.dumps({"id": cluster_id}))
 
     def check(self, now=1e9, *, is_active=True):
@@ -189,13 +187,12 @@ def _small_budgets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_watch, "MIN_HISTORY_BYTES", MB)
 
 
-def test_only_an_active_host_of_the_upgraded_owner_trims_an_external_database(archive, tmp_path):
+def test_only_an_active_host_of_the_owner_trims_an_external_database(archive, tmp_path):
     archive.play(80)
     storage = {"dsn": archive.dsn, "history_max_bytes": 4 * MB}
     assert Host(archive, tmp_path, idle_s=60, **storage).check(is_active=False) is None
     Host(archive, tmp_path, **storage).check(is_active=False)
     Host(archive, tmp_path, cluster_id="d" * 16, **storage).check()
-    Host(archive, tmp_path, level=FeatureLevel.RETRIES, **storage).check()
     assert archive.rows() == 80 and segment_names(archive.connection) == ["history"]
     host = Host(archive, tmp_path, **storage)
     assert host.check().history_bytes <= 4 * MB and host.check().is_history_short
@@ -203,16 +200,12 @@ def test_only_an_active_host_of_the_upgraded_owner_trims_an_external_database(ar
         assert not Host(archive, tmp_path, **storage | remedy).check().is_history_short
 
 
-@pytest.mark.parametrize(
-    ("level", "free_mb", "rows"), [(9, 101, [80]), (9, 99, range(30, 80)), (8, 51, [80]), (8, 49, [0])]
-)
-def test_the_history_gives_way_only_when_the_disk_is_short(
-    archive, tmp_path, monkeypatch, level, free_mb, rows
-):
+@pytest.mark.parametrize(("free_mb", "rows"), [(101, [80]), (99, range(30, 80))])
+def test_the_history_gives_way_only_when_the_disk_is_short(archive, tmp_path, monkeypatch, free_mb, rows):
     archive.play(80)
     disk = shutil.disk_usage(tmp_path)._replace(total=400 * MB, free=free_mb * MB)
     monkeypatch.setattr(shutil, "disk_usage", lambda folder: disk)
-    Host(archive, tmp_path, level=level).check()
+    Host(archive, tmp_path).check()
     assert archive.rows() in rows
 
 
@@ -225,12 +218,12 @@ def test_the_warning_comes_ahead_unless_the_history_covers_its_retention(archive
     assert usage.is_history_short == warns and archive.rows() == 10
 
 
-@pytest.mark.parametrize(("level", "table"), [(9, "history"), (9, "history_1000001"), (8, "history")])
-def test_a_long_reader_delays_no_archiver_and_is_named(archive, tmp_path, monkeypatch, level, table):
+@pytest.mark.parametrize("table", ["history", "history_1000001"])
+def test_a_long_reader_delays_no_archiver_and_is_named(archive, tmp_path, monkeypatch, table):
     archive.play(40, 0 if table == "history" else 8 * MB)
     disk = shutil.disk_usage(tmp_path)._replace(total=400 * MB, free=MB)
     monkeypatch.setattr(shutil, "disk_usage", lambda folder: disk)
-    host = Host(archive, tmp_path, level=level)
+    host = Host(archive, tmp_path)
     with connect(archive.dsn, "dump", BOUNDS) as reader, reader.transaction(), ThreadPoolExecutor() as pool:
         reader.execute(f"SELECT count(*) FROM {table}")
         check = pool.submit(host.check)

@@ -12,6 +12,7 @@ import psycopg
 import pytest
 
 from connserver.admin.host.checks.prerequisites import storage_problem
+from connserver.cluster.feature_levels import OLDEST
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig, StorageConfig
 from connserver.errors import StorageError
 from connserver.protocol.ids import even_groups, from_bigint, object_id, to_bigint
@@ -88,30 +89,34 @@ def test_a_newer_schema_is_refused(postgres: str) -> None:
 def test_the_feature_level_in_use_determines_the_schema(
     postgres: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schema, "SCHEMAS", {1: "0002", 2: "0003"})
-    monkeypatch.setattr(schema, "KNOWN", 2)
+    monkeypatch.setattr(schema, "SCHEMAS", {OLDEST: "0002", OLDEST + 1: "0003"})
+    monkeypatch.setattr(schema, "KNOWN", OLDEST + 1)
     monkeypatch.setattr(schema, "_enter_cluster", enter_0002)
-    assert ensure_schema(postgres, "demo", 4, level=1).version == "0002"
-    for level in (None, 1):  # a new host, and one that knows the level
+    assert ensure_schema(postgres, "demo", 4, level=OLDEST).version == "0002"
+    for level in (None, OLDEST):  # a new host, and one that knows the level
         assert ensure_schema(postgres, "demo", 4, level=level) == SchemaInfo("0002", "demo", 4, False, None)
-    assert ensure_schema(postgres, "demo", 4, level=2) == SchemaInfo("0003", "demo", 4, False, "0002")
-    assert ensure_schema(postgres, "demo", 4, level=1) == SchemaInfo("0003", "demo", 4, False, None)
+    assert ensure_schema(postgres, "demo", 4, level=OLDEST + 1) == SchemaInfo(
+        "0003", "demo", 4, False, "0002"
+    )
+    assert ensure_schema(postgres, "demo", 4, level=OLDEST) == SchemaInfo("0003", "demo", 4, False, None)
 
 
 def test_a_failed_migration_changes_nothing_and_concurrent_ones_run_once(
     postgres: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schema, "SCHEMAS", {1: "0002", 2: "0004"})
+    monkeypatch.setattr(schema, "SCHEMAS", {OLDEST: "0002", OLDEST + 1: "0004"})
     monkeypatch.setattr(schema, "_enter_cluster", enter_0002)
-    ensure_schema(postgres, "demo", 4, level=1)
+    ensure_schema(postgres, "demo", 4, level=OLDEST)
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("CREATE TABLE history ()")  # makes 0004 fail after 0003 has succeeded
         with pytest.raises(StorageError, match='"history" already exists'):
-            ensure_schema(postgres, "demo", 4, level=2)
+            ensure_schema(postgres, "demo", 4, level=OLDEST + 1)
         assert connection.execute("SELECT to_regclass('newer')").fetchone() == (None,)
         connection.execute("DROP TABLE history")
         with ThreadPoolExecutor(4) as hosts:
-            results = list(hosts.map(lambda _: ensure_schema(postgres, "demo", 4, level=2), range(4)))
+            results = list(
+                hosts.map(lambda _: ensure_schema(postgres, "demo", 4, level=OLDEST + 1), range(4))
+            )
         assert [info.migrated_from for info in results if info.migrated_from] == ["0002"]
         assert connection.execute("SELECT * FROM connserver_schema").fetchall() == [("0004",)]
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
-from gossip.consensus.protocol import CurrentConfig, GetView, Higher, Status
+from gossip.consensus.protocol import Status
 from tests.simulation.cloning import built_once
 from tests.simulation.directed import formed
-from tests.simulation.stage import GROUP, NAMES, Stage
+from tests.simulation.stage import NAMES, Stage
 
 
 @built_once
@@ -282,24 +281,6 @@ def one_node_waits_for_its_disk() -> None:
     assert stage.payloads("n1") == ["a"]
 
 
-def an_unfinished_upgrade_tells_no_config() -> None:
-    """While an earlier release may be running, a late request from the previous era gets a reply that it can
-    read.
-    """
-    stage = two_disks_lost()
-    question = GetView(GROUP, 1, 0, stage.replica("n1").log.outline(0))
-    assert stage.begin_era("n1") == ""
-    stage.run(600)
-    for level, answer in ((FeatureLevel.FIRST, Higher), (FeatureLevel.RECONFIGURATION, CurrentConfig)):
-        stage.run(200)
-        stage.sets["n1"].level = level
-        stage.receive("n2", "n1", stage.sets["n2"].generation, (question,))
-        message_types = [type(message) for _, bundle in stage.in_flight for message in bundle.own]
-        assert answer in message_types and not {Higher, CurrentConfig} - {answer} & set(message_types), (
-            message_types
-        )
-
-
 TRACES = [
     an_era_continues_from_the_surviving_log,
     an_era_is_not_announced_before_it_is_on_disk,
@@ -313,5 +294,4 @@ TRACES = [
     a_grant_waits_for_the_commit_of_the_snapshot,
     barriers_end_with_their_worker,
     one_node_waits_for_its_disk,
-    an_unfinished_upgrade_tells_no_config,
 ]

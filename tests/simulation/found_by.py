@@ -96,7 +96,6 @@ TRACES: dict[str, str] = {
     "lost_disk_enters": "damage_is_not_taken_for_absence",
     "eras_of_two_operators": "two_operators_recover_a_group_at_the_same_time",
     "lost_log_without_config": "a_lost_log_leaves_its_config",
-    "level_ignored": "an_unfinished_upgrade_tells_no_config",
     "left_behind_silently": "a_stranded_learner_asks_for_recover",
 }
 

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.records import Row, replace
-from gossip.consensus import learner
 from gossip.wal import encoding
 from tests.simulation import upgrades
 from tests.simulation.mutation_table import Patch, mutation
-
-ANY_LEVEL = SimpleNamespace(RECONFIGURATION=FeatureLevel.FIRST)
 
 
 class NextMessage(Row, tag=127):
@@ -35,8 +30,3 @@ def _() -> list[Patch]:
 def _() -> list[Patch]:
     new = encoding.FORMAT + 1
     return [(upgrades, "at", lambda level, formats: new), (encoding, "READABLE", (*encoding.READABLE, new))]
-
-
-@mutation("level_ignored", "a late question of an earlier era is answered with a configuration at any level")
-def _() -> list[Patch]:
-    return [(learner, "FeatureLevel", ANY_LEVEL)]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import ReplicaNodes, Status, config_number
 
@@ -102,8 +101,6 @@ class Planner:
 
     def _tell(self, node: Node, replicas: ReplicaHost, now: float) -> None:
         for group, ((era, view, config), wanted) in self._seen[node.name].items():
-            if replicas.level < FeatureLevel.RECONFIGURATION:
-                wanted = config
             if node.name in config or node.name in wanted:
                 replicas.add_group(group, config, now, (era, config_number(view)))
             replicas.set_target_config(group, wanted, now)

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import LOG_FORMATS, FeatureLevel, at
+from connserver.cluster.feature_levels import LOG_FORMATS, OLDEST, at
 from connserver.errors import WireError
 from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Write
 from gossip.consensus.records import DurableNode
@@ -75,7 +75,7 @@ class UpgradeWorld(World):
     def lose_disk(self, node: Node) -> None:
         """Lose the disk, and with it the stored feature level."""
         super().lose_disk(node)
-        self.rollout.levels[node.name] = FeatureLevel.FIRST
+        self.rollout.levels[node.name] = OLDEST
 
     # --- what a process reads and writes ---
 

@@ -16,7 +16,6 @@ from math import inf
 from random import Random
 from typing import Any
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import BarrierPassed, Committed
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
@@ -245,9 +244,7 @@ class World:
 
     def make_replicas(self, node: Node, state: DurableNode, rng: Random, now: float) -> ReplicaHost:
         """Create the replication core of a starting gossip process."""
-        replicas = ReplicaHost(node.name, state, self.timing, rng, now)
-        replicas.level = FeatureLevel.RECONFIGURATION if self.moves else FeatureLevel.FIRST
-        return replicas
+        return ReplicaHost(node.name, state, self.timing, rng, now)
 
     def staff(self, node: Node) -> None:
         """Ensure that each replica has one worker process."""

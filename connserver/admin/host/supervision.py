@@ -13,6 +13,7 @@ from connserver.admin.copies import enable_detection
 from connserver.admin.host.blockers import SETTLE_S, StartupBlockers, read_blockers
 from connserver.admin.host.checks.ports import refuse_taken_endpoints
 from connserver.admin.host.checks.prerequisites import refuse_renamed_node, remember_file
+from connserver.admin.host.checks.retired_levels import refuse_retired_peers
 from connserver.admin.host.held_retentions import hold_retentions
 from connserver.admin.host.startup_progress import progress
 from connserver.admin.restore.journal import refuse_during_restore
@@ -103,6 +104,7 @@ def run_supervisor(
     ):
         refuse_during_restore(config)
         refuse_renamed_node(config, locations.cluster_dir)
+        refuse_retired_peers(config)
         enable_detection(config)
         config = begin_with(hold_retentions(config), locations)
         locations = Locations(config)

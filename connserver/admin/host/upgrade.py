@@ -42,7 +42,7 @@ from connserver.cluster.admin_api.status import (
     Status,
 )
 from connserver.cluster.admin_api.topology import FinishUpgrade
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, refuse_retired_level
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.release import release
 from connserver.config.differences import differences, listed
@@ -110,6 +110,7 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
     """
     status = call_across_restart(admin, GetStatus())
     running = read_settings(admin.locations.cluster_dir)
+    refuse_retired_level(status.level)
     first = next(iter(running.values()))
     is_dev = first.local.open_login  # it cannot be restarted from here, but its game may need new features
     config = first if finish and is_dev else on_this_host(admin.config, first)
@@ -118,7 +119,6 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
             f"version {release()} is too old for this cluster: the upgrade to a later one was finished"
         )
     members = {node.name: node for node in status.nodes}
-    # A supervisor of release 0.3.0 keeps listing a node that was removed from this machine.
     nodes = [node for node in running if node in members]
     versions = sorted({members[node].version for node in nodes})
     supervisor = holder(admin.locations.cluster_dir / LOCK_FILE)

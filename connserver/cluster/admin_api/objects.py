@@ -138,7 +138,7 @@ class MethodResult(AdminRecord):
 
 
 class CallMethodIfExists(Request[MethodResult]):
-    """Like `CallMethod`, but a missing object is not an error. Needs `FeatureLevel.PRIVACY`."""
+    """Like `CallMethod`, but a missing object is not an error."""
 
     command = Command("worker.call", RunsOn.PRIMARY, mutates=True, flag="if_exists")
     group: int
@@ -212,7 +212,7 @@ class KindDetails(AdminRecord):
     follows_entities: bool = fallback(False)
     """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
     has_undo_transactions: bool = fallback(False)
-    """Whether the cluster is at `FeatureLevel.RETRIES`, which `BeginUndo` and `Caller.source` need."""
+    """Whether the workers support `BeginUndo` and `Caller.source`. The commands of 0.7.0 ask."""
     instance_kinds: list[str] = fallback([])
     """The kinds of the class `Instance`."""
     maps_with_floors: dict[str, list[str]] = fallback({})
@@ -389,7 +389,7 @@ class ObjectReversal(AdminRecord, omit_defaults=True):
 class BeginUndo(Request[Empty]):
     """Begin an undo. Repeating the request begins nothing new.
 
-    One that `is_transaction` needs `FeatureLevel.RETRIES`, and begins in the group of the first partition.
+    One that `is_transaction` begins in the group of the first partition.
     Any other begins in the group of its first object.
     """
 

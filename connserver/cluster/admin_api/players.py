@@ -96,7 +96,7 @@ class ChangeRoles(Request[UserRoles]):
 
 
 class EraseUser(Request[Empty]):
-    """Begin to erase a user's data. Needs `FeatureLevel.PRIVACY`."""
+    """Begin to erase a user's data."""
 
     command = Command("worker.erase", RunsOn.PRIMARY, mutates=True)
     group: int

@@ -188,7 +188,7 @@ class CheckPluginChange(Request[PluginPlan]):
 
 
 class PreloadPluginChange(CheckPluginChange):
-    """Import a checked change into one worker, without making it. Needs `FeatureLevel.CLUSTER_TIME`."""
+    """Import a checked change into one worker, without making it."""
 
     command = Command(
         "replica.plugin.preload", RunsOn.REPLICA_WORKER, mutates=False, timeout_s=CHANGE_TIMEOUT_S
@@ -208,7 +208,7 @@ class ChangePlugin(Request[PluginChanged]):
     """Attach, detach, reload or roll back a plugin in one group.
 
     "announce" gives the running version the migrations of the version in `code`, or else of the previous
-    one. It can be repeated, keeps the revision, and needs `FeatureLevel.UPDATES`.
+    one. It can be repeated, and keeps the revision.
     """
 
     command = Command("worker.plugin.set", RunsOn.PRIMARY, mutates=True, timeout_s=CHANGE_TIMEOUT_S)
@@ -272,7 +272,7 @@ class ReportCrash(Request[CrashCounted]):
 
 
 class SetSecret(Request[Empty]):
-    """Store an encrypted secret in a group. `updated` is a Unix time. Needs `FeatureLevel.PRIVACY`."""
+    """Store an encrypted secret in a group. `updated` is a Unix time."""
 
     command = Command("worker.secret.set", RunsOn.PRIMARY, mutates=True)
     group: int

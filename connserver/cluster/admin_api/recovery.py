@@ -175,7 +175,7 @@ class GroupLoans(AdminRecord):
 
 
 class RecallLoans(Request[GroupLoans]):
-    """Restart the transactions that began by `cutoff`. Needs `FeatureLevel.CLUSTER_TIME`."""
+    """Restart the transactions that began by `cutoff`."""
 
     command = Command("worker.recall", RunsOn.PRIMARY, mutates=True)
     group: int

@@ -21,7 +21,6 @@ from connserver.cluster.admin_api.base import (
 )
 from connserver.cluster.backup_progress import BackupAges
 from connserver.cluster.disk_usage import DatabaseUsage, DiskUsage
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import NotifierReport, OperationRecord
 from connserver.cluster.states import (
     GroupStateName,
@@ -39,7 +38,7 @@ UPGRADE_TURN: Final = "upgrade"
 """The `NodeStatus.turn` of a node that may restart for its upgrade, until it has caught up afterwards."""
 UPGRADE_WAITS, UPGRADE_CLAIMS, UPGRADE_RESTARTS, UPGRADE_RETURNS = 1, 2, 3, 4
 UPGRADE_STEPS: Final = 4
-"""A host waits for its turn, hands its groups off, restarts, and catches up. 0.4.0 reads these numbers."""
+"""A host waits for its turn, hands its groups off, restarts, and catches up. The numbers are gossiped."""
 
 Pid: TypeAlias = Annotated[int, Meta(ge=1, le=2**31 - 1)]
 """Excludes -1, which means "any process" to the kernel."""
@@ -263,7 +262,7 @@ class Status(StatusSummary, kw_only=True):
     groups: Sequence[GroupStatus]
     storage: StorageStatus
     answered_by: str
-    level: int = fallback(FeatureLevel.FIRST.value)
+    level: int = fallback(1)
     """The active feature level."""
     even: bool = fallback(False)
     """Whether groups are spread evenly across the nodes."""

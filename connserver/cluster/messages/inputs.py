@@ -1,4 +1,4 @@
-"""The bodies of the stream items that carry player inputs, from `FeatureLevel.INPUTS` on.
+"""The bodies of the stream items that carry player inputs.
 
 A gateway sends an input to the group of its room, keeps no copy and never resends it. The worker finds the
 sender by its connection, among the room's subscribers.

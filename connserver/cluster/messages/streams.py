@@ -36,7 +36,7 @@ class RequestKind(IntEnum):
     GONE = 4
     """The connection is closed. Its session can still be resumed for a while. The body is empty."""
     HTTP = 5
-    """An HTTP request, from `FeatureLevel.HTTP` on. The body is an `HttpCall`.
+    """An HTTP request. The body is an `HttpCall`.
 
     The reply can redirect the request: `elsewhere` names the group that must handle it. If `partition` is
     also set, the group that owns that partition must.
@@ -47,7 +47,7 @@ class RequestKind(IntEnum):
     """
     PLAIN_UPDATES = 7
     """A hint that this connection has the full state of `room` and does not read compact updates, so the
-    worker need not encode them for it. It gets no REPLY and may be lost. From `FeatureLevel.INPUTS` on.
+    worker need not encode them for it. It gets no REPLY and may be lost.
     """
 
 
@@ -77,7 +77,7 @@ class OutputKind(IntEnum):
     RECEIVED = 8
     """Replies to calls that were sent as inputs; see `connserver.cluster.messages.inputs.Receipts`."""
     STATE = 9
-    """A change of fast fields, from `FeatureLevel.INPUTS` on; see `connserver.cluster.messages.updates`. For
+    """A change of fast fields; see `connserver.cluster.messages.updates`. For
     a slow client the gateway merges them.
     """
     FRAME = 10

@@ -1,4 +1,4 @@
-"""The stream item that carries a change of a room's fast fields, from `FeatureLevel.INPUTS` on.
+"""The stream item that carries a change of a room's fast fields.
 
 The worker packs a change once, in both forms that clients read. An update is self-contained, so a gateway
 needs nothing from earlier ones, which may have been lost or come from another worker.

@@ -19,6 +19,7 @@ from connserver.cluster.admin_api.recovery import (
     WorldArchive,
 )
 from connserver.cluster.codec import decode, encode
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
@@ -123,7 +124,7 @@ class Mesh:
                 identity=self._identity(host),
                 incarnation=host.disk.incarnation,
                 boot=self._boots,
-                level=host.disk.level,
+                level=max(host.disk.level, OLDEST),
                 archive=host.disk.archive,
                 placement=host.disk.placement,
                 placement_damaged=host.disk.damaged,
@@ -433,7 +434,7 @@ class Mesh:
                 case StoreArchive(current, proposal):
                     host.disk.archive = replace(host.disk.archive, current=current, proposal=proposal)
                 case StoreLevel(level):
-                    assert level > host.disk.level
+                    assert level >= host.disk.level
                     host.disk.level = level
                 case Place(cluster_id, groups, level, wanted, since):
                     host.log.place(cluster_id, groups, level, self.now, wanted, since)

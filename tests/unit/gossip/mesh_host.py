@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from connserver.cluster.activity_page import Source, WorkerCrash
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.messages import ProcessRecord, Routes
 from connserver.config.active_settings import NodeSettings
 from gossip.archive_choice import StartupArchive
@@ -56,7 +57,7 @@ class Host:
     version: str = "1"
     names: tuple[str, ...] = ()
     """The nodes in its cluster.toml, if they are not those of the mesh."""
-    level: int = 1
+    level: int = OLDEST
     """The highest one that this version knows."""
     disk: Disk = field(default_factory=Disk)
     digest: str = "d" * 32

@@ -32,7 +32,7 @@ class Usage:
 class MeteredMesh(Mesh):
     """Invariants are not checked, because that costs more than the work that is metered."""
 
-    def __init__(self, nodes: int, level: int = KNOWN) -> None:
+    def __init__(self, nodes: int) -> None:
         super().__init__(tuple(f"n{index + 1}" for index in range(nodes)), groups=nodes)
         defaults = ReplicationConfig()
         self.log_timing = ReplicaTiming(
@@ -42,7 +42,7 @@ class MeteredMesh(Mesh):
             wake_submits=WAKE_SUBMITS,
         )
         for host in self.hosts.values():
-            host.level = level
+            host.level = KNOWN
         self._total = Usage()
 
     def measure(self, scenario: Callable[[], object]) -> Usage:

@@ -219,11 +219,14 @@ class OperationsMesh(Mesh):
         if worker.loaded:
             facts: dict[str, Any] = {"groups": self.firsts, "reserved": [] if group else self.reserved}
             facts |= {"storage": self.storage, "operations": self.worker_operations}
-        else:  # as a worker of release 0.3.0 reports it
-            facts = {"is_loading": True, "storage": "down" if reason else "standby", "storage_error": reason}
+        else:
+            facts = {"is_loading": True, "storage": "standby"}
         self.report(name, worker.identity, self._applied(name, worker), 0, **facts)
         state = "ready" if worker.loaded else "starting"
-        return ProcessRecord(name, "worker", f"w-{name}-{group}", worker.pid, state, 0, "", reason)
+        code = AwaitingSplit.code if reason else ""
+        return ProcessRecord(
+            name, "worker", f"w-{name}-{group}", worker.pid, state, 0, "", reason, reason_code=code
+        )
 
 
 @built_once

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import GetRecords, Heartbeat, NodeRecord, ProcessRecord, ProcessTable
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.schema import ReplicationConfig
@@ -32,8 +32,8 @@ from tests.unit.gossip.settings_mesh import SettingsMesh, file
 class WatchedMesh(MeteredMesh):
     """A cluster that serves. `received` has the messages that n1 has received since then."""
 
-    def __init__(self, nodes: int, level: int = KNOWN) -> None:
-        super().__init__(nodes, level)
+    def __init__(self, nodes: int) -> None:
+        super().__init__(nodes)
         self.received: list[Any] = []
         self.boot()
         self.quiesce()
@@ -101,13 +101,6 @@ def test_the_traffic_of_two_dozen_nodes() -> None:
     assert [len(mesh.payloads(name, 0)) for name in mesh.route("n1", 0).replicas] == [20] * 3
     assert not any(isinstance(message, GetRecords) for message in mesh.received)
     assert not mesh.events()
-
-
-@pytest.mark.slow
-def test_heartbeats_stay_complete_and_frequent_until_the_upgrade_is_finished() -> None:
-    mesh = WatchedMesh(14, FeatureLevel.INPUTS)
-    mesh.run(1.0)
-    assert [(len(each.sightings), len(each.records)) for each in mesh.heartbeats()] == [(13, 14)] * 13 * 5
 
 
 @pytest.mark.slow

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from connserver.cluster.feature_levels import OLDEST
 from connserver.cluster.messages import GatewayAdvice, GatewayReport, Heartbeat
 from connserver.protocol.records import replace
 from tests.unit.gossip.mesh import Mesh, serving
 
-OLD, NEWER = 1, 2
+OLD, NEWER = OLDEST.value, OLDEST + 1
 """Levels that the versions 1 and 2 know."""
 
 
@@ -50,7 +51,6 @@ def test_an_upgrade_can_be_finished_once_all_know_the_new_level(mesh: Mesh) -> N
         if upgraded < 3:
             error = mesh.error("n1", "upgrade.finish")
             assert "node n3 runs version 1" in error and "node n1 " not in error
-            assert "between nodes when the upgrade is finished" in mesh.error("n1", "groups.spread")
     mesh.local("n2", b"gateway:gw:ab", GatewayReport("gw", 1, "h:1", 0, 0, level=OLD, release="1"))
     mesh.run(1.5)
     assert "gateway gw runs version 1" in mesh.error("n1", "upgrade.finish")

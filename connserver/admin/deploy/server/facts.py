@@ -21,6 +21,7 @@ from connserver.admin.deploy.server.convergence import is_served, plugin_changes
 from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.rehearsal import Rehearsal, passes_probe, risks_of
 from connserver.admin.host import service
+from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.libraries import declaring_folders
 from connserver.admin.host.rolling import try_status
@@ -30,7 +31,7 @@ from connserver.admin.plugins.consent import UNCHANGED, YES, Risks
 from connserver.admin.plugins.folders import pack_folder
 from connserver.admin.polling import until
 from connserver.admin.restore.journal import refuse_during_restore
-from connserver.cluster.feature_levels import KNOWN, stored_feature_level
+from connserver.cluster.feature_levels import KNOWN, OLDEST, refuse_retired_level, stored_feature_level
 from connserver.config import ClusterConfig, Locations, is_one_machine, load_cluster
 from connserver.config.differences import differences
 from connserver.config.serialization import from_text, to_text
@@ -77,10 +78,13 @@ def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
             changes_environment=unit.python != Path(sys.executable),
         )
         if facts.is_running:
+            refuse_retired_level(feature_level(config))
             facts = _with_settings(facts, game, config, unit)
             changes = plugin_changes(config, game.path, *read_plugins(config))
             if not facts.changes_environment and len(changes) < 2:
                 return facts  # a single change is checked as it is made
+        elif warning := no_way_back(config):
+            print(f"Note: {warning}")
         print("Checking the plugins against the game data")
         try:
             findings = run_rehearsal(game, config, unit.account)
@@ -111,7 +115,7 @@ def _with_findings(
     declared = Requirements(declaring_folders(game.path)).named
     facts = replace(
         facts,
-        needs_finish=findings.level > feature_level(config),
+        needs_finish=findings.level > max(feature_level(config), OLDEST),
         old_runs_in_new=findings.stored_loads and all(installed_version(each.name) for _, each in declared),
     )
     if not facts.old_runs_in_new:

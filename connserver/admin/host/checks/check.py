@@ -25,6 +25,7 @@ from connserver.admin.host.checks.prerequisites import (
     unreadable_secrets,
     unused_budget,
 )
+from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.checks.stored_state import (
     database_problem,
     missing_nodes_problem,
@@ -112,6 +113,7 @@ def validate(
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     findings.append(Finding(note=copy_notice(config)))
     findings.append(Finding(note=missing_name(config)))
+    findings.append(Finding(note=no_way_back(config)))
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
         plugin_problem(config, notes.append, on_legacy=on_legacy, on_edition=on_edition)

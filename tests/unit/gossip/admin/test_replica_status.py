@@ -49,12 +49,8 @@ def test_the_commit_is_that_of_the_newest_era() -> None:
     assert group_commit({}) == 0
 
 
-@pytest.mark.parametrize(
-    ("flags", "expected"), [((False, False), False), ((None, True), True), ((False, None), None)]
-)
-def test_a_group_needs_recovery_if_any_replica_says_so(
-    flags: tuple[bool | None, ...], expected: bool | None
-) -> None:
+@pytest.mark.parametrize(("flags", "expected"), [((False, False), False), ((False, True), True)])
+def test_a_group_needs_recovery_if_any_replica_says_so(flags: tuple[bool, ...], expected: bool) -> None:
     rows = {name: replace(row(), needs_recovery=flag) for name, flag in zip(NAMES, flags, strict=False)}
     assert needs_recovery(rows) is expected
 
@@ -78,7 +74,10 @@ def test_a_group_that_is_served_needs_no_reason() -> None:
             "w-n1-0 is loading; n1: the archive is ahead",
         ),
         (
-            {"n1": row("recovering", problem="see `cs-cluster recover`"), "n2": row("recovering")},
+            {
+                "n1": replace(row("recovering", problem="see `cs-cluster recover`"), needs_recovery=True),
+                "n2": row("recovering"),
+            },
             "see `cs-cluster recover`",
             "see `cs-cluster recover`",
         ),

@@ -21,7 +21,7 @@ from connserver.cluster.admin_api.status import (
     OperationStatus,
     Status,
 )
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
 from connserver.supervisor.interface.task_file import CANCEL_FILE, read_task
@@ -102,23 +102,13 @@ def test_hosts_that_only_wait_hold_nothing_up(host: UpgradingHost) -> None:
     assert host.reported == [(1, ""), (2, ""), (4, "")]
 
 
-def test_a_host_whose_release_publishes_no_claims_does_not_wait_for_one() -> None:
-    turn, status = UpgradeTurn(["n1"], lambda status: False), cluster_status(level=FeatureLevel.SPLIT)
-    assert [turn.advance(status), turn.advance(status)] == [UNACKNOWLEDGED, ""]
-
-
-def test_a_host_that_grants_no_turns_keeps_its_claim_while_a_node_restarts_with_new_settings() -> None:
-    turn = UpgradeTurn(["n1"], lambda status: True)
-    claim, apply = upgrading("n1", 2), OperationStatus("apply", "settings", 1, 3, "", "", "")
-    for operations, step, may_restart in (
-        ([apply], 1, False),
-        ([], 2, False),
-        ([claim], 2, False),
-        ([claim, apply], 2, False),
-        ([claim], 2, True),
-    ):
-        problem = turn.advance(cluster_status(level=FeatureLevel.INPUTS, operations=operations))
-        assert (turn.step, not problem) == (step, may_restart)
+def test_a_host_claims_no_turn_while_the_nodes_restart_with_new_settings() -> None:
+    turn = UpgradeTurn(["n1"])
+    apply = OperationStatus("apply", "settings", 1, 3, "", "", "")
+    assert "restarting with new settings" in turn.advance(cluster_status(operations=[apply]))
+    assert turn.step == 1
+    assert turn.advance(cluster_status()) == UNACKNOWLEDGED
+    assert turn.step == 2
 
 
 def test_a_dead_node_is_reported_as_the_problem(host: UpgradingHost, monkeypatch: pytest.MonkeyPatch) -> None:
