@@ -64,7 +64,8 @@ def adapt_signature(signature: Signature, function: Callable[..., Any], *, raw: 
     """Return a signature as the current plugin has it. `raw`: earlier releases ignored its annotations."""
     if is_server_code(function):
         return signature
-    conversions, label = _current.get(Conversions()), signature.label
+    conversions = _current.get(Conversions())
+    label = signature.label
     for parameter in signature.parameters:
         if parameter.codec is not None and (raw or not has_new_type(parameter)):
             form = "its annotated class instead of a plain value" if raw else "a tuple instead of a list"

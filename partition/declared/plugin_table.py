@@ -1,8 +1,9 @@
 """`PluginTable`: the kinds and callbacks of all attached plugins, by name.
 
-The dispatcher looks callbacks up in it. `partition.loading.assembly` builds it.
+The dispatcher looks callbacks up in it. `partition.loading.assembly` builds it from what the decorators of
+`Plugin` have recorded. For a new kind of declaration, add a field here and fill it there.
 
-Invariant: a table is complete and consistent from the start; a change of plugins makes a new one.
+Invariant: a table is complete before its first handler runs; a change of plugins makes a new one.
 """
 
 from __future__ import annotations
@@ -46,9 +47,10 @@ from partition.objects.store import Store
 
 
 class Every(Struct, frozen=True, kw_only=True, eq=False):
-    """A periodic task, which runs in each partition that has objects of `kinds` matching `where`.
+    """A `@plugin.every` task. It runs in each partition that has matching objects of these `kinds`.
 
-    `each`: it runs on each of these objects. Rooms without members are left out.
+    * `where`: the values that indexed fields must have. If it is empty, all objects match.
+    * `each`: it runs on each matching object, instead of once per partition. Empty rooms are left out.
     """
 
     method: Method
@@ -65,9 +67,8 @@ class Every(Struct, frozen=True, kw_only=True, eq=False):
                 partitions.update(store.partitions(kind.name))
                 continue
             index = store.index(kind)
-            partitions.update(
-                set.intersection(*(set(index.partitions(name, value)) for name, value in self.where.items()))
-            )
+            matches = (set(index.partitions(name, value)) for name, value in self.where.items())
+            partitions.update(set.intersection(*matches))
         return sorted(partitions)
 
     def objects(self, store: Store, partition: int) -> list[int]:
@@ -106,12 +107,12 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
 
     @property
     def inputs(self) -> list[str]:
-        """The methods that accept inputs. A guard runs on the user object, which inputs bypass."""
+        """The methods that accept inputs. A guarded one cannot, because inputs bypass the user object."""
         return sorted(name for name, method in self.methods.items() if method.fast and not method.guard)
 
     @property
     def has_deadlines(self) -> bool:
-        """Whether outages are added to its fields and timers."""
+        """Whether it has clocks that are extended by the length of an outage, such as a player's turn."""
         if self.kind is None:
             return False
         return bool(self.kind.deadlines or getattr(self.kind.cls, "DOWNTIME_FIELD", ""))
@@ -133,10 +134,12 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
 
     def takes(self, name: str) -> bool:
         """Whether a join can have a field of this name."""
-        join = self.join
-        return join is not None and (
-            join.signature.rest or join.signature.takes(name) or name in join.signature.also
-        )
+        if self.join is None:
+            return False
+        signature = self.join.signature
+        if signature.rest:
+            return True  # `on_join` has **fields
+        return signature.takes(name) or name in signature.also
 
     def is_spectator_join(self, fields: Message) -> bool:
         """Whether a join with these fields is that of a spectator.
@@ -146,9 +149,13 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
         return "on_watch" in self.hooks and fields.get("watch") is True
 
     def without_default_watch(self, fields: Message) -> Message:
-        """Return a join's fields without `watch: false`, unless `watch` is an ordinary field of this kind."""
-        if "on_watch" not in self.hooks or fields.get("watch") is not False or self.takes("watch"):
+        """Return a join's fields without `watch: false`, which means the same as omitting it."""
+        if "on_watch" not in self.hooks:
             return fields
+        if fields.get("watch") is not False:
+            return fields
+        if self.takes("watch"):
+            return fields  # the game's own handler wants to see it
         return {name: value for name, value in fields.items() if name != "watch"}
 
 
@@ -198,60 +205,90 @@ class HttpRoute(Struct, frozen=True, kw_only=True, eq=False):
 
 
 class PluginTable(MethodTable, kw_only=True, eq=False):
-    """The declarations of all attached plugins. `plugins`: name → version. `internals`: by full name.
-    `http_routes`: by HTTP method and path.
+    """The declarations of all attached plugins. It inherits `kinds` and `internals`.
 
-    `methods`: all that clients can call. If several kinds of rooms have a method of one name, it is that of
-    one of them; `room_method` finds the right one.
+    A *client method* is called by clients. An *internal method* is called by timers, `ctx.call` and `then`,
+    which store its full name, such as "game.expire".
     """
 
+    # --- the plugins, each by its name ---
+
     plugins: dict[str, str] = field(default_factory=dict)
+    """Its version."""
+    rules: dict[str, tuple[Rule, ...]] = field(default_factory=dict)
+    """The rules of its edition."""
+    conversions: dict[str, Conversions] = field(default_factory=dict)
+    """Whether it converts arguments as releases before 0.6.0 did."""
+    level_10_features: dict[str, str] = field(default_factory=dict)
+    """Something that its parts do and release 0.7.0 cannot, if there is any such thing."""
+
+    # --- handlers ---
+
     methods: dict[str, Method] = field(default_factory=dict)
+    """Client methods by name. If several kinds of rooms share a name, only `room_method` tells them apart."""
     by_function: dict[Any, Method] = field(default_factory=dict)
     """Internal methods by their function; those of rooms and ordinary kinds also by (class, function)."""
     helpers: dict[Any, str] = field(default_factory=dict)
     """By function, why a `(self, ctx, …)` method is not an internal method."""
     declared_internals: list[Method] = field(default_factory=list)
-    """Those with `@plugin.internal`. The methods of classes may be mere helpers."""
+    """The internal methods that have a decorator. The game may never mean to call the others as handlers."""
     periodic_tasks: dict[str, Every] = field(default_factory=dict)
-    hooks: dict[Presence, list[Method]] = field(default_factory=dict)
-    rooms: dict[str, RoomKind] = field(default_factory=dict)
-    worlds: dict[str, WorldKind] = field(default_factory=dict)
-    states: dict[type[Object], StateKind] = field(default_factory=dict)
-    """Those of the game. Each world has its own, because several worlds can share a class."""
+    backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
+    http_routes: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
+    """By HTTP method and path."""
+
+    # --- callbacks that decide about access ---
+
+    login: Method | None = None
+    admissions: list[Method] = field(default_factory=list)
+    """`@plugin.admit`."""
+    gates: list[Method] = field(default_factory=list)
+    guards: dict[str, list[Method]] = field(default_factory=dict)
+    """By the topic that a client method names in `guard=`."""
     watch_hooks: dict[str, Method] = field(default_factory=dict)
     """The `on_watch` of each ordinary kind that clients can watch."""
-    watch_aliases: dict[str, str] = field(default_factory=dict)
-    """For each name of such a kind, the name from which the IDs of its objects derive."""
-    entities: dict[type[Object], EntityKind] = field(default_factory=dict)
-    backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
-    login: Method | None = None
+
+    # --- other callbacks about users ---
+
+    hooks: dict[Presence, list[Method]] = field(default_factory=dict)
+    """By the change in a user's presence that runs them."""
     profiles: list[Method] = field(default_factory=list)
+    """`@plugin.profile`."""
     profile_changes: list[Method] = field(default_factory=list)
+    """`@plugin.on_profile`."""
     deletions: list[Method] = field(default_factory=list)
+    """`@plugin.on_delete`."""
     exports: list[Method] = field(default_factory=list)
-    guards: dict[str, list[Method]] = field(default_factory=dict)
-    gates: list[Method] = field(default_factory=list)
-    admissions: list[Method] = field(default_factory=list)
-    http_routes: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
-    providers: list[Provider] = field(default_factory=list)
-    level_10_features: dict[str, str] = field(default_factory=dict)
-    """By plugin, something that its parts do and release 0.7.0 cannot."""
-    warnings: list[str] = field(default_factory=list)
-    """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
-    rules: dict[str, tuple[Rule, ...]] = field(default_factory=dict)
-    """By plugin, those of its edition."""
-    conversions: dict[str, Conversions] = field(default_factory=dict)
-    """By plugin."""
-    retentions: list[Retention] = field(default_factory=list)
-    """The retention limits that parts declare."""
+    """`@plugin.on_export`."""
+
+    # --- rooms, worlds and states ---
+
+    rooms: dict[str, RoomKind] = field(default_factory=dict)
+    worlds: dict[str, WorldKind] = field(default_factory=dict)
+    entities: dict[type[Object], EntityKind] = field(default_factory=dict)
+    states: dict[type[Object], StateKind] = field(default_factory=dict)
+    """The game-wide states. A world's state is in its `WorldKind`, because worlds can share a class."""
+
+    # --- renames and migrations. What is renamed stays stored under its first name. ---
+
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename."""
-    former_forms: dict[str, FormerForms] = field(default_factory=dict)
-    """The type migrations of the plugins that have any."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
+    watch_aliases: dict[str, str] = field(default_factory=dict)
+    """For each name of a kind in `watch_hooks`, the name from which the IDs of its objects derive."""
     stored_backgrounds: dict[str, str] = field(default_factory=dict)
     """The names under which the jobs of renamed background functions are stored."""
+    former_forms: dict[str, FormerForms] = field(default_factory=dict)
+    """The type migrations of each plugin that has any."""
+
+    # --- for operators ---
+
+    providers: list[Provider] = field(default_factory=list)
+    """The external services that parts use, such as stores and mailers."""
+    retentions: list[Retention] = field(default_factory=list)
+    """The options of parts that delete data when they are lowered."""
+    warnings: list[str] = field(default_factory=list)
+    """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
     queried_kinds: set[str] = field(default_factory=set)
     """The kinds that have had their first query, which warns if their objects are in many partitions."""
 
@@ -279,19 +316,23 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         return self.room_kind(room).methods.get(name)
 
     def client_methods(self) -> list[Method]:
-        """All that clients can call, sorted by name: a method of several kinds of rooms once for each."""
+        """All client methods, sorted by name. A name repeats if several kinds of rooms have it."""
         methods = [method for method in self.methods.values() if not method.room]
         methods += [method for room in self.rooms.values() for method in room.methods.values()]
         methods += [method for world in self.worlds.values() for method in world.methods.values()]
         return sorted(methods, key=lambda method: (method.name, method.room))
 
     def client_handlers(self) -> dict[str, Method]:
-        """All handlers whose arguments come from clients, by a name for operators."""
-        joins = (each for room in self.rooms.values() for each in (room.join, room.hooks.get("on_watch")))
-        methods = {
-            f"{each.name} in {each.room}" if each.room else each.name: each for each in self.client_methods()
-        }
-        return methods | {each.name: each for each in joins if each}
+        """The client methods and the handlers of joins, by the names that messages to operators use."""
+        handlers = {}
+        for method in self.client_methods():
+            label = f"{method.name} in {method.room}" if method.room else method.name
+            handlers[label] = method
+        for room in self.rooms.values():
+            for handler in (room.join, room.hooks.get("on_watch")):
+                if handler is not None:
+                    handlers[handler.name] = handler
+        return handlers
 
     def describe(self, roles: frozenset[str]) -> list[Message]:
         """The methods that a session with these roles can call, as in `client_methods`."""
@@ -302,13 +343,18 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         ]
 
     def name_calls(self) -> None:
-        """Name the client methods and hooks, which become stored calls if they borrow or have to wait."""
+        """Give client methods and hooks their `call_name`, once all of them are in the table.
+
+        They become stored calls if they borrow or have to wait, so these names are a storage format.
+        """
         names = {method: f"client/{method.room}/{method.name}" for method in self.client_methods()}
         for hook, methods in (*self.hooks.items(), ("on_profile", self.profile_changes)):
-            for at, method in enumerate(methods):
-                namesakes = sum(other.name == method.name for other in methods[:at])
-                names[method] = f"{hook}/{namesakes}/{method.name}"
-        self._call_names, self._called = names, {name: method for method, name in names.items()}
+            for position, method in enumerate(methods):
+                # Two callbacks of one hook can have the same name, so they are numbered.
+                number = sum(earlier.name == method.name for earlier in methods[:position])
+                names[method] = f"{hook}/{number}/{method.name}"
+        self._call_names = names
+        self._called = {name: method for method, name in names.items()}
 
     def internal_of(self, callback: Callable[..., Any] | str) -> Method:
         """The internal method with this function or full name; TypeError if there is none."""
@@ -316,6 +362,7 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         if isinstance(callback, str):
             method = self.internals.get(callback)
         elif isinstance(owner, Object):
+            # A bound method such as `self.close`. Each kind that inherits it stores it under its own name.
             function = getattr(callback, "__func__", None)
             method = self.by_function.get((type(owner), function)) or self.by_function.get(function)
         else:
@@ -325,7 +372,7 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         return method
 
     def _why_not_internal(self, callback: Callable[..., Any] | str) -> str:
-        name = callback if isinstance(callback, str) else getattr(callback, "__name__", repr(callback))
+        name = _name_of(callback)
         function = getattr(callback, "__func__", callback)
         owner = getattr(callback, "__self__", None)
         if function in self.helpers:
@@ -334,7 +381,8 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         if is_method or isinstance(owner, Object):
             return f"the server cannot call {name}: its parameters must be (self, ctx, …), with these names"
         remedy = "declare it with @plugin.internal"
-        if name in self.methods or hasattr(owner, "plugin"):
+        may_belong_to_part = name in self.methods or hasattr(owner, "plugin")
+        if may_belong_to_part:
             remedy += ", or if it belongs to a part, call that directly, as in friends.add(ctx, me, name)"
         return f"{name} is not an internal method of an attached plugin; {remedy}"
 
@@ -343,17 +391,23 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         for name, known in self.backgrounds.items():
             if function == name or function is known.function:
                 return self.stored_backgrounds.get(known.name, name)
-        name = function if isinstance(function, str) else getattr(function, "__name__", repr(function))
+        name = _name_of(function)
         raise TypeError(f"{name} is not a background function; declare it with @plugin.background")
 
     @property
     def type_migrations(self) -> list[str]:
-        """Describes those that the plugins declare themselves."""
-        declared = (listed for forms in self.former_forms.values() for listed in forms.own.values())
-        return [str(migration) for listed in declared for migration in listed]
+        """A description of each type migration that these versions declare, as opposed to undo."""
+        descriptions: list[str] = []
+        for forms in self.former_forms.values():
+            for migrations in forms.own.values():
+                descriptions += map(str, migrations)
+        return descriptions
 
     def travels(self, kind: Kind) -> bool:
-        """Whether groups send each other the objects of a kind, whatever versions they run."""
+        """Whether groups send each other the objects of a kind, even if they run different versions.
+
+        Entities walk into other groups, and every group gets a copy of each state.
+        """
         return kind.cls in self.entities or any(state.kind is kind for state in self.all_states)
 
     def uses_migrations_of(self, newer: Plugin, rewritten: Container[str] = ()) -> bool:
@@ -361,12 +415,18 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
 
         The `rewritten` kinds have no such values.
         """
-        kinds = [kind for kind in self.kinds.by_name.values() if kind.name not in rewritten]
-        used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
-        used.update(step for kind in kinds for step in kind.undone.values())
         forms = self.former_forms.get(newer.name)
-        uses_types = forms is not None and not forms.used.isdisjoint(newer.type_migrations)
-        return uses_types or any(each.function in used for each in newer.migrations)
+        if forms is not None and not forms.used.isdisjoint(newer.type_migrations):
+            return True
+        functions = {migration.function for migration in newer.migrations}
+        for kind in self.kinds.by_name.values():
+            if kind.name in rewritten:
+                continue
+            # After a rollback from schema 3 to 2, the step down to 2 is needed, and that down to 1 is not.
+            steps_down = [step for to, step in kind.down.items() if to >= kind.schema]
+            if not functions.isdisjoint([*steps_down, *kind.undone.values()]):
+                return True
+        return False
 
     def require_login(self) -> None:
         """PluginLoadError if no plugin has a `@plugin.login` callback."""
@@ -382,13 +442,16 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
         return self.kinds.by_name[self.kinds.user]
 
     def kind_of_named(self, cls: type[Object], name: str, oid: int) -> Kind:
-        # All kinds of instances share `claim`, so only the ID tells which one is meant.
-        heirs = (kind for kind in self.kinds.by_class.values() if issubclass(kind.cls, cls))
-        kinds = list(heirs) if issubclass(cls, Instance) else [self.kinds.of_class(cls)]
-        kind = next((kind for kind in kinds if id_of_named(kind, self, name) == oid), None)
-        if kind is None:
-            raise ClientError("not_found", f"{format_oid(oid)} is not the id of {kinds[0].name} {name!r}")
-        return kind
+        """Return the kind in which to create a missing named object. Raises ClientError for a wrong ID."""
+        if issubclass(cls, Instance):
+            # All kinds of instances share `claim`, so only the ID tells which one is meant.
+            candidates = [kind for kind in self.kinds.by_class.values() if issubclass(kind.cls, cls)]
+        else:
+            candidates = [self.kinds.of_class(cls)]
+        for kind in candidates:
+            if id_of_named(kind, self, name) == oid:
+                return kind
+        raise ClientError("not_found", f"{format_oid(oid)} is not the id of {candidates[0].name} {name!r}")
 
     def refuse_unreadable(self, store: Store, running: PluginTable | None = None) -> None:
         """PluginLoadError if objects are stored in a schema that cannot be migrated to the plugin's.
@@ -415,9 +478,21 @@ class PluginTable(MethodTable, kw_only=True, eq=False):
                     raise PluginLoadError(f"{error}; nothing was changed") from None
 
 
+def _name_of(function: Callable[..., Any] | str) -> str:
+    if isinstance(function, str):
+        return function
+    return getattr(function, "__name__", repr(function))
+
+
 def take_option(name: str, arguments: dict[str, Any], *methods: Method | None) -> Any:
-    """Remove and return an option. It remains an argument for released games that have such a parameter."""
-    if name not in arguments or any(method and method.signature.takes(name) for method in methods):
+    """Remove an option of the server from the keyword arguments of a call, and return it, or else None.
+
+    A game can be older than the option. If one of its `methods` has a parameter of that name, the value
+    remains an argument.
+    """
+    if name not in arguments:
+        return None
+    if any(method and method.signature.takes(name) for method in methods):
         return None
     return arguments.pop(name)
 

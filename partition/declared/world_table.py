@@ -138,12 +138,15 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
 
     @cached_property
     def listed_kinds(self) -> dict[str, tuple[EntityKind, int]]:
-        """The kinds that cover tiles, with what they add to their flags, by their names in chunks."""
-        listed = {}
+        """The kinds that cover tiles, by their names in chunks, each with the flags that its tiles get."""
+        listed: dict[str, tuple[EntityKind, int]] = {}
         for kind in self.kinds:
-            if (declared := kind.declared).blocks:
-                listed[declared.listed_as(True)] = kind, SOLID | OPAQUE if declared.opaque else SOLID
-            if declared.size and declared.blocks is not True:
+            declared = kind.declared
+            if declared.blocks:
+                flags = SOLID | OPAQUE if declared.opaque else SOLID
+                listed[declared.listed_as(True)] = kind, flags
+            always_blocks = declared.blocks is True
+            if declared.size and not always_blocks:
                 listed[declared.listed_as(False)] = kind, 0
         return listed
 
@@ -172,12 +175,12 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False, dict=True):
 
     def unsupported_features(self, chunks: bool | None, floors: bool) -> list[str]:
         """Return what a client would not show correctly, given these arguments of its join."""
-        features = self.client_features if chunks is None else []
-        return (
-            [*features, "floors above each other"]
-            if self.declared.maps_with_floors and not floors
-            else features
-        )
+        features = []
+        if chunks is None:
+            features += self.client_features
+        if self.declared.maps_with_floors and not floors:
+            features.append("floors above each other")
+        return features
 
     @property
     def name(self) -> str:
