@@ -26,39 +26,41 @@ class Comparison(Struct, frozen=True):
 
 def compare(old: Declarations, new: Declarations) -> Comparison:
     """Find all that `new` may read otherwise than `old` has written it, and all that clients would notice."""
-    return Comparison(
-        {name: _differences(old.kinds[name], each) for name, each in new.kinds.items() if name in old.kinds},
-        {
-            name: [*_differences(old.handlers[name], each), *_retargeted(old.handlers[name], each, new.kinds)]
-            for name, each in new.handlers.items()
-            if name in old.handlers
-        },
-        [*_broken_requests(old, new), *_broken_updates(old, new)],
-    )
+    kinds = {
+        name: _differences(old.kinds[name], each) for name, each in new.kinds.items() if name in old.kinds
+    }
+    handlers = {}
+    for name, handler in new.handlers.items():
+        if former := old.handlers.get(name):
+            handlers[name] = [*_differences(former, handler), *_retargeted(former, handler, new.kinds)]
+    return Comparison(kinds, handlers, [*_broken_requests(old, new), *_broken_updates(old, new)])
 
 
 def unreadable_by_old(old: Declared, new: Declared) -> list[str]:
     """Return the places where `new` can write values that `old` rejects, and that no migration covers."""
     forwards = _differences(old, new)
     places = {str(each.place) for each in forwards if each.effect is Effect.ONE_WAY}
-    if old.schema == new.schema:
-        migrated = {
-            dotted(each.place.new[:1]) for each in forwards if each.effect not in (*HARMFUL, Effect.HIDES)
-        }
-        for each in _differences(new, old):
-            if (
-                each.effect in (Effect.REJECTS, Effect.UNLISTED)
-                and dotted(each.place.old[:1]) not in migrated
-            ):
-                places.add(str(each.place))
+    if old.schema != new.schema:
+        return sorted(places)  # the kind's migration down is trusted with the rest
+    migrations = [each for each in forwards if each.effect not in (*HARMFUL, Effect.HIDES)]
+    migrated_fields = {dotted(each.place.new[:1]) for each in migrations}
+    for backwards in _differences(new, old):
+        is_rejected = backwards.effect in (Effect.REJECTS, Effect.UNLISTED)
+        field = dotted(backwards.place.old[:1])
+        if is_rejected and field not in migrated_fields:
+            places.add(str(backwards.place))
     return sorted(places)
 
 
 def _differences(old: Declared, new: Declared) -> list[Difference]:
-    schema = new.schema and max(new.schema, old.schema + 1)
-    place = Place(schema=schema, is_converted=old.schema != new.schema)
-    retired = old.retired if old.schema else old.retired or {}
-    return list(ShapeComparer(retired, is_kind=bool(schema)).compare(old.shape, new.shape, place))
+    is_kind = new.schema != 0
+    if is_kind:
+        place = Place(schema=max(new.schema, old.schema + 1), is_converted=old.schema != new.schema)
+        comparer = ShapeComparer(old.retired, is_kind=True)
+    else:
+        place = Place()
+        comparer = ShapeComparer(old.retired or {}, is_kind=False)
+    return list(comparer.compare(old.shape, new.shape, place))
 
 
 def _retargeted(old: Declared, new: Declared, kinds: Container[str]) -> Iterator[Difference]:
@@ -74,35 +76,40 @@ def _broken_requests(old: Declarations, new: Declarations) -> Iterator[str]:
         if name not in new.sent:
             yield f"Released clients can no longer call {name}. Keep the method until they have updated."
             continue
-        ignored = new.sent[name].is_open
-        for each in _differences(declared, new.sent[name]):
-            if not each.place.new and each.place.member in new.sent[name].supplied:
+        method = new.sent[name]
+        for each in _differences(declared, method):
+            is_argument = not each.place.new  # as opposed to something inside one
+            accepts_unknown = is_argument and method.is_open
+            if is_argument and each.place.member in method.supplied:
                 yield (
                     f"Released clients may fail to call {name}: the server now fills `{each.place.member}`, "
                     "and refuses calls that send it. Release clients that omit it together with this update."
                 )
-            elif each.effect in HARMFUL or (each.effect is Effect.HIDES and (each.place.new or not ignored)):
-                remedy = (
-                    "accept both forms until they have updated"
-                    if "converted=" in each.remedy
-                    else each.remedy
-                )
+            elif each.effect in HARMFUL or (each.effect is Effect.HIDES and not accepts_unknown):
+                remedy = each.remedy
+                if "converted=" in remedy:  # conversions never run on what clients send
+                    remedy = "accept both forms until they have updated"
                 yield f"Released clients may fail to call {name}: {each.change}. To prevent that, {remedy}."
+
+
+def _is_untyped_reply(received: Declared) -> bool:
+    result = received.shape.slots.get("result")
+    return result is not None and ANY in result.shape.options
 
 
 def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
     """Clients are expected to tolerate further fields and enum members, but not replaced ones."""
-    for name in (name for name in old.received if name in new.received):
-        before, after = old.received[name], new.received[name]
-        if any(
-            ANY in slot.shape.options for each in (before, after) if (slot := each.shape.slots.get("result"))
-        ):
+    for name, before in old.received.items():
+        after = new.received.get(name)
+        if after is None or _is_untyped_reply(before) or _is_untyped_reply(after):
             continue
         forwards, backwards = _differences(before, after), _differences(after, before)
-        added = {str(each.place) for each in backwards if each.effect is Effect.UNLISTED}
+        with_new_members = {str(each.place) for each in backwards if each.effect is Effect.UNLISTED}
         places = {str(each.place) for each in backwards if each.effect is Effect.REJECTS}
         places |= {
-            str(each.place) for each in forwards if each.effect is Effect.MISREADS or str(each.place) in added
+            str(each.place)
+            for each in forwards
+            if each.effect is Effect.MISREADS or str(each.place) in with_new_members
         }
         if places:
             yield (

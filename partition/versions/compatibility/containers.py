@@ -1,4 +1,8 @@
-"""The rules of `comparison` for records, unions, sequences and maps."""
+"""The rules of `comparison` for records, unions, sequences and maps.
+
+A rule sees only types, so a `Difference` is a suspicion. The scan then looks for values that it `affects`.
+`tests/unit/partition/versions/compatibility/test_matrix.py` has examples of edits, with their outcomes.
+"""
 
 from __future__ import annotations
 
@@ -70,31 +74,36 @@ class ShapeComparer:
     def _options(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         """Compare each old option with its successor, and with other new ones that may take its values."""
         for option in old.options:
-            path = place.old if old is option else (*place.old, Option(old, option))
+            old_path = place.old
+            if old.form == "union":
+                old_path = (*old_path, Option(old, option))
             candidates = [each for each in new.options if each.classes & option.classes]
             if not candidates:
-                yield from self._rejected(old, new, replace(place, old=path))
+                yield from self._rejected(old, new, replace(place, old=old_path))
                 continue
-            successor = max(candidates, key=lambda each: _likeness(option, each))
-            for at, each in enumerate(candidates):
-                step = () if new is each else (Option(new, each),)
-                here = replace(place, old=path + step, new=place.new + step)
-                if each is successor:
-                    yield from self.compare(option, each, replace(here, old=path))
-                elif old == new or _are_distinct(option, each, is_first=at < candidates.index(successor)):
+            successor = max(candidates, key=partial(_likeness, option))
+            for position, candidate in enumerate(candidates):
+                # `here` selects the values that were written as `option` and are read as `candidate`.
+                step = (Option(new, candidate),) if new.form == "union" else ()
+                here = replace(place, old=old_path + step, new=place.new + step)
+                if candidate is successor:
+                    yield from self.compare(option, candidate, replace(here, old=old_path))
+                    # From `Sword | Shield` to `Shield`, unlike from `Sword` to its new name `Blade`.
+                    if any(candidate.name == each.name for each in old.options):
+                        yield from _mistaken_class(option, candidate, here)
                     continue
-                elif not (each.is_plain and not successor.is_plain):  # options with classes come first
-                    yield from (found for found in self.compare(option, each, here) if found.effect in SILENT)
-                is_other_class = option.name and each.name and option.name != each.name
-                if is_other_class and (
-                    each is not successor or any(each.name == was.name for was in old.options)
-                ):
-                    change = f"{option} in {place} is read as {each}"
-                    remedy = f"keep {option} before {each}, and give each a `Literal` field of its own"
-                    yield Difference(Effect.MISREADS, here, change, remedy)
+                is_first = position < candidates.index(successor)
+                if old == new or _are_distinct(option, candidate, is_first=is_first):
+                    continue
+                is_outranked = candidate.is_plain and not successor.is_plain  # see `Shape.option_of`
+                if not is_outranked:
+                    differences = self.compare(option, candidate, here)
+                    yield from (each for each in differences if each.effect in SILENT)
+                yield from _mistaken_class(option, candidate, here)
 
     def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
-        yield (retyped := _retyped(old, new, place))
+        retyped = _retyped(old, new, place)
+        yield retyped
         if not self._is_kind:
             return
         # A field's reader is lenient: it takes a string or a map for a list, and any integer for a reference.
@@ -109,11 +118,12 @@ class ShapeComparer:
 
     def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         retyped = _retyped(old, new, place)
-        if new.form == "set" and (old.form != "set" or old.items[0].slots.keys() - new.items[0].slots):
+        if _may_merge_items(old, new):
             change, affects = f"{place} loses duplicates as a {new}", partial(_has_duplicates, new.items[0])
             yield replace(retyped, effect=Effect.MISREADS, change=change, affects=affects)
         if new.form == "tuple" and (old.form, len(old.items)) != ("tuple", len(new.items)):
             yield replace(retyped, change=f"{place} now needs {len(new.items)} items")
+        # A NamedTuple is stored by position, so reordering its fields swaps their values.
         moves = [(at, new.labels.index(label)) for at, label in enumerate(old.labels) if label in new.labels]
         if any(at != to for at, to in moves):
             yield Difference(
@@ -124,52 +134,66 @@ class ShapeComparer:
                 lambda value: any(values_at(value, (at,)) != values_at(value, (to,)) for at, to in moves),
             )
         lengths = [len(each.items) for each in (old, new) if each.form == "tuple"]
-        for at in range(min(lengths, default=1)):
-            items = (each.items[at if each.form == "tuple" else 0] for each in (old, new))
-            yield from self.compare(next(items), next(items), _into(place, at if lengths else EACH))
+        if not lengths:
+            yield from self.compare(old.items[0], new.items[0], _into(place, EACH))
+            return
+        for at in range(min(lengths)):
+            yield from self.compare(_item_at(old, at), _item_at(new, at), _into(place, at))
 
     def _records(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
-        place = replace(place, owner=new.name, schema=0 if place.new else place.schema)
+        place = replace(place, owner=new.name)
+        if place.new:
+            place = replace(place, schema=0)  # a nested record has type migrations, which have no number
         filled = {new.slots[name].name: slot for name, slot in old.declared.items() if name in new.slots}
         added = {name: slot for name, slot in new.declared.items() if name not in filled}
         removed = old.declared.keys() - new.slots.keys()
-        one_way = {slot.name for name, slot in old.slots.items() if slot.is_one_way and name in added}
-        for stored, slot in old.slots.items():
-            here = replace(place, member=stored)
-            if not slot.name:
+        dropped_earlier = {key for key, slot in old.slots.items() if not slot.name}
+        # The old version has converted `gold` to `cents` without a way back, and `gold` is declared again.
+        one_way = {slot.name for key, slot in old.slots.items() if slot.is_one_way and key in added}
+        for key, slot in old.slots.items():
+            if key in dropped_earlier:
                 continue
-            if stored not in new.slots and stored in one_way:
+            here = replace(place, member=key)
+            if key in new.slots:
+                # The old version reads the key `xp` as `level`, and the new one declares both.
+                is_split = slot.name in new.slots and new.slots[slot.name].name != new.slots[key].name
+                if is_split:
+                    yield _forgotten(slot, here)
+                else:
+                    yield from self._kept(slot, new.slots[key], here)
+            elif key in one_way:
                 remedy = "first deploy a version whose `converted` has a function for the way back"
-                yield Difference(
-                    Effect.LOSES, here, f"{here} is not converted back", remedy, _holds(stored, "")
-                )
-            elif stored not in new.slots:
-                candidates = {name: each for name, each in added.items() if old.slots.get(name, each).name}
-                yield from self._removed(slot, candidates, here, is_alone=len(removed) == 1)
-            elif slot.name in new.slots and new.slots[slot.name].name != new.slots[stored].name:
-                yield _forgotten(slot, here)
+                yield Difference(Effect.LOSES, here, f"{here} is not converted back", remedy, _holds(key))
             else:
-                yield from self._kept(slot, new.slots[stored], here)
-        yield from self._added(old, new, filled, place)
+                candidates = {name: each for name, each in added.items() if name not in dropped_earlier}
+                yield from self._removed(slot, candidates, here, is_alone=len(removed) == 1)
+        yield from _newly_required(new, filled, place)
+        yield from self._returning(old, new, place)
+        is_inside_argument = not self._is_kind and bool(place.old)
+        if added and is_inside_argument:
+            yield from self._possible_renames(new, place)
 
-    def _added(
-        self, old: Shape, new: Shape, filled: Mapping[str, Slot], place: Place
-    ) -> Iterator[Difference]:
-        """`filled` has the old slot of each new member that has one."""
-        for name, slot in new.declared.items():
-            here = replace(place, member=name)
-            if slot.is_required and not (name in filled and filled[name].is_required):
-                yield _required(here, [stored for stored, each in new.slots.items() if each.name == name])
-        for stored, slot in new.slots.items():
-            here = replace(_into(place, stored), new=(*place.new, slot.name), member=stored)
-            if slot.name and not old.slots.get(stored, Slot("", ANY)).name and (former := self._former(here)):
+    def _returning(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        """Compare each new key with the values that an earlier version may have left under it.
+
+        For example, version 1 has `rank: str`, version 2 removes it, and version 3 adds `rank: int`.
+        """
+        for key, slot in new.slots.items():
+            was_read = key in old.slots and bool(old.slots[key].name)
+            if was_read or not slot.name:
+                continue
+            here = replace(_into(place, key), new=(*place.new, slot.name), member=key)
+            if former := self._former(here):
                 yield from self.compare(former, slot.shape, replace(here, member=slot.name))
-        if place.old and not self._is_kind and new.declared.keys() - filled:
-            for parent, _, name in (path.rpartition(".") for path in self._retired or ()):
-                if parent == dotted(place.old) and name not in new.slots:  # see `without_unknown_members`
-                    change = f"{new}.{name} was removed earlier, and a new field may be its new name"
-                    remedy = place.migration(f'dropped=["{name}"]')
-                    yield Difference(Effect.REJECTS, place, change, remedy, _holds(name, ""))
+
+    def _possible_renames(self, new: Shape, place: Place) -> Iterator[Difference]:
+        """A stored call fails if a record has an unknown key and lacks one; see `without_unknown_members`."""
+        for path in self._retired or ():
+            parent, _, name = path.rpartition(".")
+            if parent == dotted(place.old) and name not in new.slots:
+                change = f"{new}.{name} was removed earlier, and a new field may be its new name"
+                remedy = place.migration(f'dropped=["{name}"]')
+                yield Difference(Effect.REJECTS, place, change, remedy, _holds(name))
 
     def _former(self, place: Place) -> Shape | None:
         """Return the shape in which an earlier version may have left a member that is now declared."""
@@ -179,60 +203,66 @@ class ShapeComparer:
         return self._retired.get(dotted(place.old), ANY if may_have_moved else None)
 
     def _kept(self, old: Slot, new: Slot, place: Place) -> Iterator[Difference]:
-        stored = place.member
-        is_new = (old.name, old.conversions) != (new.name, new.conversions)
-        if is_new and new.is_one_way and (new.name or old.is_required):
-            option = (
-                f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}'
-                if new.name
-                else f'dropped={{"{stored}": VALUE}}'
-            )
-            yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
+        """Compare the two slots of a key that both versions know."""
+        key = place.member
+        has_new_migration = old.name != new.name or old.conversions != new.conversions
+        if has_new_migration and new.is_one_way:
+            yield from _without_way_back(old, new, place)
         if not new.name:
             effect = Effect.MIGRATES if place.schema else Effect.DROPS  # see `KindScan.dropped_fields`
-            yield Difference(effect, place, f"{place} is dropped", "", _holds(stored, ""), old.shape)
+            yield Difference(effect, place, f"{place} is dropped", affects=_holds(key), removed=old.shape)
             return
-        if new.name not in (stored, old.name):
+        if new.name not in (key, old.name):
             change = f"{place} is renamed to {new.name}, which has a value too"
-            yield Difference(Effect.COLLIDES, place, change, "choose another name", _holds(stored, ""))
-        converts = place.is_converted or (is_new and bool(new.conversions))
+            yield Difference(Effect.COLLIDES, place, change, "choose another name", _holds(key))
+        has_new_conversion = has_new_migration and bool(new.conversions)
         inner = replace(
-            _into(place, stored), new=(*place.new, new.name), member=new.name, is_converted=converts
+            _into(place, key),
+            new=(*place.new, new.name),
+            member=new.name,
+            is_converted=place.is_converted or has_new_conversion,
         )
-        overlap = old.shape.classes & new.shape.classes - {type(None)}
-        if is_new and new.conversions and stored == new.name and overlap:
+        has_retyped_conversion = bool(new.conversions) and old.shape != new.shape
+        if has_new_conversion and key == new.name and _overlap(old.shape, new.shape):
+            # From gold to cents under one name: nothing tells an old 5 from a new 5.
             change = f"{place} is not converted where an old value has the new type too"
             remedy = "rename it in the same call of plugin.migrate"
             yield Difference(Effect.CONVERTS, inner, change, remedy, old.shape.resembles)
-        elif is_new or GAME_CODE in new.conversions or (new.conversions and old.shape != new.shape):
+        elif has_new_migration or has_retyped_conversion or GAME_CODE in new.conversions:
             yield Difference(Effect.MIGRATES, inner, f"{place} is migrated")
-        yield from self._inside(old, new, inner, is_new=is_new)
+        yield from self._inside(old, new, inner, has_new_conversion=has_new_conversion)
 
-    def _inside(self, old: Slot, new: Slot, place: Place, *, is_new: bool) -> Iterator[Difference]:
+    def _inside(
+        self, old: Slot, new: Slot, place: Place, *, has_new_conversion: bool
+    ) -> Iterator[Difference]:
+        """Yield the differences between the types of two slots, except those that a conversion covers."""
         differences = list(self.compare(old.shape, new.shape, place))
-        if not new.conversions:
-            yield from differences
-        elif is_new and place.old[-1] == new.name:  # it converts only the values that do not fit
-            yield from (each for each in differences if each.effect is Effect.MISREADS)
-        elif not is_new:
-            yield from differences
-            for each in differences[:1]:  # the earlier conversion would take what no longer fits
-                yield replace(
-                    each,
-                    effect=Effect.MISREADS,
-                    place=place,
-                    affects=lambda value: old.shape.resembles(value) and not new.shape.resembles(value),
-                    removed=None,
-                )
+        if has_new_conversion:
+            # With a rename, all values are converted. In place, only those that do not fit the new type are.
+            is_in_place = place.old[-1] == new.name
+            if is_in_place:
+                yield from (each for each in differences if each.effect is Effect.MISREADS)
+            return
+        yield from differences
+        if new.conversions and differences:
+            # A value that no longer fits would pass a conversion that was written for an earlier type.
+            yield replace(
+                differences[0],
+                effect=Effect.MISREADS,
+                place=place,
+                affects=lambda value: old.shape.resembles(value) and not new.shape.resembles(value),
+                removed=None,
+            )
 
     def _removed(
         self, slot: Slot, added: Mapping[str, Slot], place: Place, *, is_alone: bool
     ) -> Iterator[Difference]:
+        """Judge a key that the new version lacks. It may be an undeclared rename to one of the `added`."""
         name = place.member
         if slot.name != name:
             yield _forgotten(slot, place)
             return
-        receivers = [each for each in added if added[each].shape.classes & slot.shape.classes - {type(None)}]
+        receivers = [each for each in added if _overlap(added[each].shape, slot.shape)]
         if not self._is_kind:  # an object keeps an undeclared value, but an argument is gone for good
             receivers = receivers or list(added)
         change = f"{place} is removed"
@@ -268,8 +298,27 @@ def _into(place: Place, step: str | int | Keys) -> Place:
     return replace(place, old=(*place.old, step), new=(*place.new, step))
 
 
-def _holds(name: str, default: str) -> Callable[[Any], bool]:
-    return lambda record: isinstance(record, dict) and name in record and repr(record[name]) != default
+def _holds(key: str, except_default: str = "") -> Callable[[Any], bool]:
+    """Return a test of whether a record has a value for a key, other than the one with this `repr`."""
+    return lambda record: isinstance(record, dict) and key in record and repr(record[key]) != except_default
+
+
+def _overlap(first: Shape, second: Shape) -> bool:
+    """Whether a plain value other than None may fit both shapes."""
+    return bool((first.classes & second.classes) - {type(None)})
+
+
+def _item_at(sequence: Shape, position: int) -> Shape:
+    return sequence.items[position] if sequence.form == "tuple" else sequence.items[0]
+
+
+def _may_merge_items(old: Shape, new: Shape) -> bool:
+    if new.form != "set":
+        return False
+    if old.form != "set":
+        return True
+    # Two records in a set become equal if they differ only in a member that is removed.
+    return bool(old.items[0].slots.keys() - new.items[0].slots)
 
 
 def _has_duplicates(item: Shape, items: Any) -> bool:
@@ -281,6 +330,7 @@ def _has_duplicates(item: Shape, items: Any) -> bool:
 
 
 def _likeness(old: Shape, new: Shape) -> tuple[int, ...]:
+    """The sort key by which an old option chooses its successor, with the strongest evidence first."""
     common = len(old.slots.keys() & new.slots) + len(old.members.keys() & new.members)
     return (
         old == new,
@@ -321,6 +371,31 @@ def _retyped(old: Shape, new: Shape, place: Place) -> Difference:
     )
 
 
+def _mistaken_class(old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+    if old.name and new.name and old.name != new.name:
+        remedy = f"keep {old} before {new}, and give each a `Literal` field of its own"
+        yield Difference(Effect.MISREADS, place, f"{old} in {place} is read as {new}", remedy)
+
+
+def _without_way_back(old: Slot, new: Slot, place: Place) -> Iterator[Difference]:
+    if new.name:
+        option = f'converted={{"{new.name}": (FUNCTION, FUNCTION_BACK)}}'
+    elif old.is_required:
+        option = f'dropped={{"{place.member}": VALUE}}'
+    else:
+        return  # the old version can do without the dropped member
+    yield Difference(Effect.ONE_WAY, place, f"{place} has no way back", f"write {option}")
+
+
+def _newly_required(new: Shape, filled: Mapping[str, Slot], place: Place) -> Iterator[Difference]:
+    """`filled` has the old slot of each new member that has one."""
+    for name, slot in new.declared.items():
+        was_required = name in filled and filled[name].is_required
+        if slot.is_required and not was_required:
+            keys = [key for key, each in new.slots.items() if each.name == name]
+            yield _required(replace(place, member=name), keys)
+
+
 def _required(place: Place, stored_names: list[str]) -> Difference:
     return Difference(
         Effect.REJECTS,
@@ -332,10 +407,11 @@ def _required(place: Place, stored_names: list[str]) -> Difference:
 
 
 def _forgotten(slot: Slot, place: Place) -> Difference:
+    """The new version lacks an earlier rename, although values can still be stored under the old key."""
     return Difference(
         Effect.LOSES,
         place,
         f"{place} is no longer read as {slot.name}",
         "restore its line of plugin.migrate, keep that in all later versions, and do not reuse the old name",
-        _holds(place.member, ""),
+        _holds(place.member),
     )

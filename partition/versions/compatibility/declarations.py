@@ -61,6 +61,7 @@ class Declared(Struct, frozen=True, omit_defaults=True):
     * `retired_defaults`: the `Slot.default` of the kind's fields that earlier versions have removed.
     * `targets`: the kinds on which a handler runs.
     * `is_open`: it accepts other arguments too.
+    * `is_running`: False if only an earlier version has declared it.
     * `supplied`: the parameters of a client's method that the server fills.
     * `retired`: the members that earlier versions have removed, by path. Values may still have them. None if
       they are unknown.
@@ -131,12 +132,14 @@ class Declarations(Struct, frozen=True, omit_defaults=True):
 
 
 def _with_history(running: Mapping[str, Declared], earlier: Mapping[str, Declared]) -> dict[str, Declared]:
-    return {name: replace(each, is_running=False) for name, each in earlier.items()} | {
-        name: _succeeding(each, earlier.get(name)) for name, each in running.items()
-    }
+    merged = {name: replace(each, is_running=False) for name, each in earlier.items()}
+    for name, declared in running.items():
+        merged[name] = _succeeding(declared, earlier.get(name))
+    return merged
 
 
 def _succeeding(declared: Declared, earlier: Declared | None) -> Declared:
+    """Carry over what is known about the members that earlier versions have removed."""
     if earlier is None:
         return replace(declared, retired=None)
     defaults = dict(earlier.retired_defaults)
@@ -233,25 +236,26 @@ class _Describer:
         return Declared(self._plugin, Shape("record", kind.cls.__name__, slots=self._fields(fields)))
 
     def _fields(self, fields: Iterable[Field]) -> dict[str, Slot]:
-        return {
-            each.name: self._slot(
-                Member(
-                    each.name, each.declared, default=NO_DEFAULT if each.default is REQUIRED else each.default
-                )
-            )
-            for each in fields
-        }
+        slots = {}
+        for field in fields:
+            default = NO_DEFAULT if field.default is REQUIRED else field.default
+            slots[field.name] = self._slot(Member(field.name, field.declared, default=default))
+        return slots
 
     def handler(self, signature: Signature) -> Declared:
         targets = self._table.kinds.names_of(signature.me) if signature.me else ()
         return Declared(self._plugin, self.shape(signature.record), targets=targets, is_open=signature.rest)
 
     def request(self, method: Method) -> Declared:
-        """The matchmaking fields of a join are not translated."""
-        declared, room = self.handler(method.signature), self._table.rooms.get(method.room)
-        plain = _Describer(self._table, "", "sent")
-        by = {each.name: plain._slot(each.member) for each in room.by} if room and method is room.join else {}
-        shape = replace(declared.shape, slots=declared.shape.slots | by)
+        """Describe what a client sends to a method or with a join."""
+        declared = self.handler(method.signature)
+        shape = declared.shape
+        room = self._table.rooms.get(method.room)
+        if room is not None and method is room.join:
+            # The matchmaking fields are not translated, so no plugin's migrations apply to them.
+            untranslated = _Describer(self._table, plugin="", use="sent")
+            by = {each.name: untranslated._slot(each.member) for each in room.by}
+            shape = replace(shape, slots=shape.slots | by)
         supplied = tuple(each.name for each in method.signature.borrows if each.supplied)
         return replace(declared, shape=shape, targets=(), supplied=supplied)
 
@@ -340,7 +344,8 @@ class _Describer:
     def _routed(self, slot: Slot, route: list[Step]) -> Slot:
         functions = [step.convert for step in route if step.convert]
         names = tuple(each.__name__ if is_built_in(each) else GAME_CODE for each in functions)
-        names += ("backwards",) if any(step.convert and step.undone for step in route) else ()
+        if any(step.convert and step.undone for step in route):
+            names += ("backwards",)  # so that a rollback's slot differs from the one that it replaces
         return replace(slot, conversions=names, is_one_way=route[-1].is_one_way)
 
     def _slot(self, member: Member) -> Slot:

@@ -46,8 +46,9 @@ HARMFUL: Final = (*SILENT, Effect.UNLISTED, Effect.REJECTS, Effect.LIMITS)
 class Place(Struct, frozen=True):
     """Where a value is in the `old` and in the `new` version.
 
-    It belongs to the `member` of the class or handler `owner`. `schema` is that of a kind's next migration.
-    `is_converted`: a migration's function may change it.
+    * `owner`, `member`: the class or handler, and its field or argument, that a message names.
+    * `schema`: for a kind's own field, the number of the migration that would cover a change; otherwise 0.
+    * `is_converted`: a migration's function may change the value.
     """
 
     old: Path = ()
@@ -72,10 +73,14 @@ class Place(Struct, frozen=True):
 
 
 class Difference(Struct, frozen=True):
-    """`affects` selects the values at the `place`. Those are records if a member of the shape `removed` goes.
+    """One edit of a type. `change` and `remedy` are clauses for a message to the game's author.
 
-    `added` are the new members beside it, and the `receivers` among them can hold its plain values.
-    `new_name` is set if it is the only removed member, and there is only one new.
+    `affects` tells whether the edit matters for a plain value at the `place`. For a removed member, that
+    value is the record which had it, and these fields are set:
+
+    * `removed`: the member's shape.
+    * `added`: the new members of that record. The `receivers` among them can hold its plain values.
+    * `new_name`: the likely new name, if exactly one member is removed and one is new.
     """
 
     effect: Effect
@@ -93,14 +98,17 @@ class Difference(Struct, frozen=True):
 
         A migration that changes the values at a place is trusted to preserve their meaning.
         """
-        place = self.place
         if self.effect in (Effect.LOSES, Effect.COLLIDES):
-            return any(
-                self.affects(each)
-                and not (place.is_converted and any(name in each for name in self.receivers))
-                for each in values_at(after, place.new)
-            )
-        values = values_at(before, place.old)
-        return any(map(self.affects, values)) and not (
-            place.is_converted and values_at(after, place.new) != values
-        )
+            return any(map(self._is_left_behind, values_at(after, self.place.new)))
+        values = values_at(before, self.place.old)
+        if not any(map(self.affects, values)):
+            return False
+        was_migrated = self.place.is_converted and values_at(after, self.place.new) != values
+        return not was_migrated
+
+    def _is_left_behind(self, migrated_record: Any) -> bool:
+        if not self.affects(migrated_record):
+            return False
+        # A migration may set fields["coins"] = fields["gold"] without deleting the old key.
+        was_copied = self.place.is_converted and any(name in migrated_record for name in self.receivers)
+        return not was_copied

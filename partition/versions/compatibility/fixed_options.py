@@ -40,21 +40,20 @@ LEDGERS: Final = "cs.ledgers"
 def remember_options(remembered: FixedOptions, plugins: PluginTable) -> FixedOptions:
     """Return the options of these plugins' kinds, and the remembered ones of all other kinds."""
     kinds = plugins.kinds.by_name
-    if values := remembered_retentions(remembered) | {
-        each.key: each.value for each in retentions_of(plugins)
-    }:
-        texts = {key: option_text(float(value)) for key, value in values.items()}
-        remembered = {**remembered, RETENTIONS: KindOptions(schema=1, options=texts)}
-    if ledgers := updated_ledgers(remembered_ledgers(remembered), plugins):
+    updated = {name: options for name, options in remembered.items() if name not in kinds}
+    retentions = remembered_retentions(remembered) | {each.key: each.value for each in retentions_of(plugins)}
+    if retentions:
+        texts = {key: option_text(float(value)) for key, value in retentions.items()}
+        updated[RETENTIONS] = KindOptions(schema=1, options=texts)
+    ledgers = updated_ledgers(remembered_ledgers(remembered), plugins)
+    if ledgers:
         texts = {name: msgspec.json.encode(each, order="sorted").decode() for name, each in ledgers.items()}
-        remembered = {**remembered, LEDGERS: KindOptions(schema=1, options=texts)}
-    return {name: options for name, options in remembered.items() if name not in kinds} | {
-        kind.name: KindOptions(
-            schema=kind.schema, options={name: option_text(value) for name, value in kind.fixed.items()}
-        )
-        for kind in kinds.values()
-        if kind.fixed
-    }
+        updated[LEDGERS] = KindOptions(schema=1, options=texts)
+    for kind in kinds.values():
+        if kind.fixed:
+            texts = {name: option_text(value) for name, value in kind.fixed.items()}
+            updated[kind.name] = KindOptions(schema=kind.schema, options=texts)
+    return updated
 
 
 def remembered_retentions(remembered: FixedOptions) -> dict[str, float]:
@@ -76,30 +75,49 @@ def refuse_changed_options(
 
     `counts`: the number of objects by kind and schema. With another schema, a migration converts the objects.
     """
+    in_use = {name for name, schemas in counts.items() if any(schemas.values())}
     for name, old in remembered.items():
-        kind = new.kinds.by_name.get(name)
-        world = new.worlds.get(json.loads(old["options"].get(AVATAR_OF, '""')))
-        if world is not None and world.avatar.kind.name != name and any(counts.get(name, {}).values()):
-            raise PluginLoadError(
-                f"world {world.name}: its avatars are stored as the kind {name!r}, and their players could "
-                f"no longer join; keep @world.avatar({name!r})"
-            )
-        owner, option = json.loads(old["options"].get(NEEDED_BY, "[null, null]"))
-        if kind is None and owner in new.kinds.by_name and any(counts.get(name, {}).values()):
-            refusal, reason = REMOVAL_HARMS[option]
-            harm = reason.format(kind=name, owner=owner)
-            raise refusal(f"`{option}` cannot be removed, because {harm}; reload a version with `{option}`")
-        if kind is None or kind.schema != old["schema"] or not any(counts.get(name, {}).values()):
+        if name not in in_use:
             continue
-        for option, text in old["options"].items():
-            if option in kind.fixed and (objection := _objection(kind, option, text, now)):
-                raise PluginLoadError(f"plugin {kind.plugin}: {objection}")
-    in_use = [name for name, schemas in counts.items() if any(schemas.values())]
+        _refuse_replaced_avatar(name, old["options"], new)
+        kind = new.kinds.by_name.get(name)
+        if kind is None:
+            _refuse_removal(name, old["options"], new)
+        elif kind.schema == old["schema"]:
+            for option, text in old["options"].items():
+                if objection := _objection(kind, option, text, now):
+                    raise PluginLoadError(f"plugin {kind.plugin}: {objection}")
     refuse_moved_shops(new, remembered_ledgers(remembered), in_use)
 
 
+def _refuse_replaced_avatar(kind: str, options: Mapping[str, str], new: PluginTable) -> None:
+    if AVATAR_OF not in options:
+        return
+    world = new.worlds.get(json.loads(options[AVATAR_OF]))
+    if world is not None and world.avatar.kind.name != kind:
+        raise PluginLoadError(
+            f"world {world.name}: its avatars are stored as the kind {kind!r}, and their players could "
+            f"no longer join; keep @world.avatar({kind!r})"
+        )
+
+
+def _refuse_removal(kind: str, options: Mapping[str, str], new: PluginTable) -> None:
+    """Refuse a part that stays but loses a kind which it needs, such as a shop that drops `stores`."""
+    if NEEDED_BY not in options:
+        return
+    owner, option = json.loads(options[NEEDED_BY])
+    if owner in new.kinds.by_name:
+        refusal, reason = REMOVAL_HARMS[option]
+        harm = reason.format(kind=kind, owner=owner)
+        raise refusal(f"`{option}` cannot be removed, because {harm}; reload a version with `{option}`")
+
+
 def _objection(kind: Kind, option: str, old_text: str, now: float) -> str:
-    value, old = kind.fixed[option], json.loads(old_text)
+    """Return why a kind cannot have its new value for an option, or "" if it can."""
+    if option not in kind.fixed:
+        return ""
+    value = kind.fixed[option]
+    old = json.loads(old_text)
     if option_text(value) == old_text:
         return ""
     if isinstance(value, ChangeableOption):

@@ -14,18 +14,24 @@ from partition.versions.compatibility.ledgers import Ledger
 
 def key_scopes_in_use(store: Store, remembered: FixedOptions) -> list[str]:
     """The scopes of all routes that have run with a `key`; none if the group has no stored response."""
-    scopes = [name for name, ledger in remembered_ledgers(remembered).items() if not ledger.shop]
-    return sorted(scopes) if store.partitions(STORED_ANSWER) or may_have_webhooks(store) else []
+    if not store.partitions(STORED_ANSWER) and not may_have_webhooks(store):
+        return []
+    return sorted(name for name, ledger in remembered_ledgers(remembered).items() if not ledger.shop)
 
 
 def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: FixedOptions) -> None:
     """Raise PluginLoadError if a scope appears that was not declared, and another is or has been dropped."""
     dropped, ledgers = set(in_use) - _key_scopes(new), remembered_ledgers(remembered)
     for route in new.http_routes.values():
+        if not route.run.payment:
+            continue
+        if route.declares_scope:
+            continue  # the author has said whose keys it uses
         # Two routes are unrelated once either was accepted after the other, so a rollback can swap them.
+        earlier = ledgers.get(route.key_scope, Ledger()).peers
         later = {scope for scope, ledger in ledgers.items() if route.key_scope in ledger.peers}
-        abandoned = sorted(dropped - later - ledgers.get(route.key_scope, Ledger()).peers)
-        if abandoned and route.run.payment and not route.declares_scope:
+        abandoned = sorted(dropped - earlier - later)
+        if abandoned:
             previous = " or ".join(f'key_scope="{scope}"' for scope in abandoned)
             route.run.source.refuse(
                 f"{route.run.name}: {route.key_scope} would not know the idempotency keys of "

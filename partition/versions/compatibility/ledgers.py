@@ -3,6 +3,10 @@
 A *ledger* records what has been paid: the kind in which a shop claims receipts, or the scope of a route's
 keys. One that takes over from another starts empty, and so pays again. A group remembers every ledger that it
 has run, because the old one may have gone many reloads before the new one appears.
+
+For example, the shop "shop" has sold "gems", and a reload renames it to "store". Every player could now
+redeem their old receipts in "store", unless its `not_before` excludes them. These ledgers are unrelated to
+`partition.features.ledger`, which records what must outlast a restore.
 """
 
 from __future__ import annotations
@@ -24,7 +28,11 @@ BUILT_IN_STORES: Final = frozenset(["apple", "google", "steam"])
 
 
 class Ledger(Struct):
-    """What a group remembers of a ledger. See `Shop` for `shop`, `products` and `not_before`.
+    """What a group remembers of a ledger. This is a storage format.
+
+    * `shop`: the name of its shop, or "" for a route's keys.
+    * `products`: what it sells now. A shop with a `verify` function lists none.
+    * `not_before`: the Unix time before which it accepts no purchase.
 
     * `sold`: all products that it has ever had.
     * `peers`: the ledgers in whose presence it was accepted. A game that runs so can still be reloaded.
@@ -58,32 +66,42 @@ def updated_ledgers(before: Mapping[str, Ledger], plugins: PluginTable) -> dict[
         )
     for ledger in ledgers.values():
         ledger.peers = frozenset([*before, *ledgers])
-    # A ledger that is gone misses the payments of those that start after it, in case it returns.
+    # A ledger that is gone misses the payments of those that start after it. They are not its peers, so it is
+    # checked against them if it returns.
     started = {name for name in ledgers if name not in before or not before[name].is_running}
-    return {
+    stopped = {
         name: replace(old, peers=old.peers - started, is_running=False) for name, old in before.items()
-    } | ledgers
+    }
+    return stopped | ledgers
 
 
 def refuse_moved_shops(new: PluginTable, before: Mapping[str, Ledger], in_use: Collection[str]) -> None:
     """Raise DeliversAgain if a shop would accept the receipts of another. `in_use`: kinds with objects."""
-    shops, after = _shops(new), updated_ledgers(before, new)
-    for (name, shop), kind in product(shops.items(), sorted(before.keys() & in_use)):
-        if kind not in shops and kind in new.kinds.by_name and before[kind].shop != shop.name:
-            continue  # another shop has moved from `verify` to stores, and is still there
-        old, former = after[kind], before.get(name, Ledger())
-        if name == kind:
+    shops = _shops(new)
+    after = updated_ledgers(before, new)
+    kinds_with_receipts = sorted(before.keys() & in_use)
+    for (own_kind, shop), kind in product(shops.items(), kinds_with_receipts):
+        former = before.get(own_kind, Ledger())
+        if kind == own_kind:
             _refuse_renamed_store(shop, former)
+            continue
+        is_only_kept = kind in new.kinds.by_name and kind not in shops
+        if is_only_kept and before[kind].shop != shop.name:
+            continue  # another shop has moved from `verify` to stores, and is still there
+        other = after[kind]
+        repeated = _repeated(after[own_kind], other)
         is_peer = kind in former.peers
+        if is_peer:
+            repeated -= _repeated(former, other)  # the game already runs with this overlap
+        if shop.not_before <= former.not_before:
+            # A product moves here, and `not_before` is still that of an earlier move.
+            repeated |= (shop.products - former.sold) & other.sold
         has_same_verify = kind in shops and shop.verify is not None and shop.verify == shops[kind].verify
-        repeated = _repeated(after[name], old) - (_repeated(former, old) if is_peer else set())
-        if shop.not_before <= former.not_before:  # it dates from before these products moved here
-            repeated |= (shop.products - former.sold) & old.sold
-        if name != kind and (repeated or (has_same_verify and not is_peer)):
+        if repeated or (has_same_verify and not is_peer):
             raise DeliversAgain(
-                f"purchases {shop.name}: the receipts of {old.shop} are stored as {kind}, and this version "
+                f"purchases {shop.name}: the receipts of {other.shop} are stored as {kind}, and this version "
                 f"would deliver their purchases again ({min(repeated, default=ANY_PRODUCT)}); "
-                f"{_remedy(shop, old)}"
+                f"{_remedy(shop, other)}"
             )
 
 
@@ -103,6 +121,7 @@ def _refuse_renamed_store(shop: Shop, former: Ledger) -> None:
 def _repeated(new: Ledger, old: Ledger) -> frozenset[str]:
     """Return the products that `new` would deliver for the receipts of `old`."""
     if new.not_before > old.not_before:
+        # Earlier receipts are excluded, but later ones count twice for what both shops go on selling.
         return new.products & old.products if old.is_running else frozenset()
     if new.products and old.sold:
         return new.products & old.sold

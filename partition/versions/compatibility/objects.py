@@ -52,7 +52,12 @@ class Standards(Struct, frozen=True):
 
 
 class KindScan:
-    """`counts` has the number of the kind's objects by schema."""
+    """Tests one kind's objects, of which `counts` has the number by schema, and adds harm to `findings`.
+
+    `reads_all`, `reads_transients` and `outdated_schemas` say which objects the caller must pass to `test`.
+    An object is *dormant* if nothing has written it since an earlier change, so that it is still stored in
+    a former form.
+    """
 
     def __init__(
         self,
@@ -66,6 +71,7 @@ class KindScan:
         standards: Standards,
     ) -> None:
         self._kind = kind
+        self._noun = f"{kind.name} object"
         self._old = old
         self._differences = differences
         self._forms = forms
@@ -97,23 +103,36 @@ class KindScan:
         self._dropped: set[str] = set()
         self.invisible: Counter[str] = Counter()
         self.resets: dict[tuple[str, bool], ResetField] = {}
-        effects, migrates = {each.effect for each in differences}, kind.schema != old.schema
-        changed_fields = {(*each.place.old, each.place.member)[0] for each in differences}
-        self.reads_transients = any(
-            migrates or name in changed_fields or name not in kind.transients for name in old.transients
-        )
-        self.reads_all = (
-            migrates
-            or self.reads_transients
-            or bool(effects - {Effect.HIDES})
-            or bool(self._conflicts or self._forbidden_removals)
-            or (self._guards_dormant and self._former_defaults.have_changed)
-            or ((bool(effects) or not old.is_running) and self._objects <= MAX_COUNTED_OBJECTS)
-        )
+        self.reads_transients = self._endangers_transients()
+        self.reads_all = self.reads_transients or self._needs_all_objects()
         self._has_edited_steps = any(
             new.steps.get(to) != step for to, step in old.steps.items() if to <= kind.schema
         )
         self.outdated_schemas = [schema for schema in counts if self._may_migrate_otherwise(schema)]
+
+    def _endangers_transients(self) -> bool:
+        transients = set(self._old.transients)
+        if not transients:
+            return False
+        if self._kind.schema != self._old.schema:
+            return True
+        if not transients.issubset(self._kind.transients):
+            return True  # one is removed, or becomes a stored field
+        changed_fields = {(*each.place.old, each.place.member)[0] for each in self._differences}
+        return not transients.isdisjoint(changed_fields)
+
+    def _needs_all_objects(self) -> bool:
+        if self._kind.schema != self._old.schema:
+            return True
+        if any(each.effect is not Effect.HIDES for each in self._differences):
+            return True
+        if self._conflicts or self._forbidden_removals:
+            return True
+        if self._guards_dormant and self._former_defaults.have_changed:
+            return True
+        # Nothing can be harmed, so reading the objects would only put a number into a warning.
+        may_hide_fields = bool(self._differences) or not self._old.is_running
+        return may_hide_fields and self._objects <= MAX_COUNTED_OBJECTS
 
     def _may_migrate_otherwise(self, schema: int) -> bool:
         """Whether objects still await an earlier migration, which may have changed."""
@@ -127,7 +146,7 @@ class KindScan:
 
     def test(self, image: Image, live: LiveValues | None, current: Image | None) -> None:
         """Test an object; see `Item`."""
-        kind, noun = self._kind, f"{self._kind.name} object"
+        kind = self._kind
         if image.kind == kind.name and image.schema not in self._readable_schemas:
             return  # `Scan` and the switch refuse it, unless the running version cannot read it either
         if self._report_conflict(image):
@@ -146,21 +165,13 @@ class KindScan:
             return
         if live and before is not None and after is not None:
             values = msgpack.unpackb(live.values)
-            before |= values if live.schema == self._old.schema else {}
-            after |= kind.translate(
-                migrate_transients(kind, live.image, TransientValues(values, live.schema))
-            )
-        changes = list(silent_changes(self._compared, before, after, self._forms))
-        for each in self._forbidden_removals:
-            if any(map(each.affects, values_at(after, each.place.new))):
-                changes.append(each)
-        for text, place in {sentence(each, "which changes {}"): each.place for each in changes}.items():
-            self._findings.add(text, noun, image.oid, f", in {dotted(place.old) or place.member}")
-        for change in {
-            each.change for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))
-        }:
-            self._findings.add(f"{change}, which deletes it from {{}}.", noun, image.oid, harms=False)
-        if changes:
+            if live.schema == self._old.schema:
+                before |= values
+            migrated = migrate_transients(kind, live.image, TransientValues(values, live.schema))
+            after |= kind.translate(migrated)
+        is_changed = self._report_changes(image, before, after)
+        self._report_drops(image, before)
+        if is_changed:
             return
         if live is not None and self._standards.redefined:
             self._report_transients(live)
@@ -168,13 +179,28 @@ class KindScan:
             self._compare_forms(image, current, loaded)
         self._compare_defaults(current or image, loaded)
 
+    def _report_changes(self, image: Image, before: Any, after: Any) -> bool:
+        """Report the values that load, but are misread or hidden. Return whether there are any."""
+        changes = list(silent_changes(self._compared, before, after, self._forms))
+        for removal in self._forbidden_removals:
+            if any(map(removal.affects, values_at(after, removal.place.new))):
+                changes.append(removal)
+        # By sentence, so that the object counts once for each.
+        places = {sentence(each, "which changes {}"): each.place for each in changes}
+        for text, place in places.items():
+            self._findings.add(text, self._noun, image.oid, f", in {dotted(place.old) or place.member}")
+        return bool(changes)
+
+    def _report_drops(self, image: Image, before: Any) -> None:
+        drops = [each for each in self._drops if any(map(each.affects, values_at(before, each.place.old)))]
+        for change in {each.change for each in drops}:
+            self._findings.add(f"{change}, which deletes it from {{}}.", self._noun, image.oid, harms=False)
+
     def _report_conflict(self, image: Image) -> bool:
         """Report a migration that is not the one which the object has had. Return whether that is a harm."""
         for conflict in self._conflicts:
             if image.schema >= conflict.schema:
-                self._findings.add(
-                    conflict.text, f"{self._kind.name} object", image.oid, harms=conflict.harms, asks=True
-                )
+                self._findings.add(conflict.text, self._noun, image.oid, harms=conflict.harms, asks=True)
                 if conflict.harms:
                     return True
         return False
@@ -191,7 +217,7 @@ class KindScan:
         harms = self._guards_dormant or self._has_edited_steps or has_retyped_migrations
         for name in differing_fields(self._kind, image, loaded, current):
             text = unmigrated_sentence(name, redefined)
-            self._findings.add(text, f"{self._kind.name} object", image.oid, harms=harms, asks=True)
+            self._findings.add(text, self._noun, image.oid, harms=harms, asks=True)
 
     def _report_transients(self, live: LiveValues) -> None:
         """A snapshot can have the form of a rolled-back type, even if the values in memory no longer do."""
@@ -199,20 +225,17 @@ class KindScan:
         for field in self._kind.translated:
             if values.get(field.name):
                 text = unmigrated_sentence(field.name, self._standards.redefined)
-                self._findings.add(text, f"{self._kind.name} object", live.image.oid)
+                self._findings.add(text, self._noun, live.image.oid)
 
     def _compare_defaults(self, current: Image, loaded: dict[str, Any]) -> None:
-        if self._standards.is_rollback or (current.kind, current.schema) != (
-            self._kind.name,
-            self._old.schema,
-        ):
+        if self._standards.is_rollback:
+            return
+        if current.kind != self._kind.name or current.schema != self._old.schema:
             return
         if self._kind.schema == self._old.schema and not self._former_defaults.have_changed:
             return
         for text in self._former_defaults.problems(current, loaded):
-            self._findings.add(
-                text, f"{self._kind.name} object", current.oid, harms=self._guards_dormant, asks=True
-            )
+            self._findings.add(text, self._noun, current.oid, harms=self._guards_dormant, asks=True)
 
     def _before(self, image: Image) -> dict[str, Any]:
         """Return the fields in the running version's schema, or none if the new one cannot produce that."""
@@ -235,15 +258,14 @@ class KindScan:
             field, value = kind.fields[str(name)], loaded.__dict__[str(name)]
             if field.violations and value != field.default and any(field.violations(value)):
                 text = f"The field {name} violates its new constraints in {{}}. Those values stay readable."
-                self._findings.add(text, f"{kind.name} object", image.oid, harms=False)
+                self._findings.add(text, self._noun, image.oid, harms=False)
         return loaded.__dict__
 
     def _find_resets(self, image: Image, live: LiveValues | None) -> None:
-        kind = self._kind
-        for reset in (
-            *resets_of_image(kind, image, self._stored),
-            *(resets_of_values(kind, live) if live else ()),
-        ):
+        resets = list(resets_of_image(self._kind, image, self._stored))
+        if live is not None:
+            resets += resets_of_values(self._kind, live)
+        for reset in resets:
             self.resets[reset.field, reset.is_removed] = reset
 
     def _report_unreadable(self, image: Image, error: Exception, before: Any, after: Any) -> None:
@@ -258,7 +280,7 @@ class KindScan:
         elif any(repr(name) in reason or name not in kind.fields for name in self._sensitive):
             reason = "the value is not shown, because it may be sensitive"
         text = sentence(cause, "which makes {} unreadable") if cause else text
-        self._findings.add(text, f"{kind.name} object", image.oid, f": {reason}")
+        self._findings.add(text, self._noun, image.oid, f": {reason}")
 
     def _removals(self) -> dict[str, Difference]:
         """Return the removals of stored fields and keys that no type migration covers, by path."""
@@ -299,13 +321,16 @@ class KindScan:
         kind, old, dropped = self._kind, self._old, self._dropped
         if kind.schema == old.schema or not self._objects or not old.is_running:
             return
-        steps = [kind.up.get(to) for to in range(old.schema + 1, kind.schema + 1)]
-        reset = dropped.intersection(kind.stored) if steps else set()
-        steps = steps or [kind.down.get(to) for to in reversed(range(kind.schema, old.schema))]
+        reset: set[str] = set()
+        if kind.schema > old.schema:
+            steps = [kind.up.get(to) for to in range(old.schema + 1, kind.schema + 1)]
+            reset = dropped.intersection(kind.stored)
+        else:
+            steps = [kind.down.get(to) for to in reversed(range(kind.schema, old.schema))]
         yield from self._misdirected(steps[-1])
         for step in steps:
             if isinstance(step, DeclaredMigration):
-                dropped = dropped - step.moved.keys() | set(step.dropped)
+                dropped = (dropped - step.moved.keys()) | set(step.dropped)
                 reset -= {*step.moved, *step.dropped}
         for path in sorted(dropped):
             text = f"Migrating the kind {kind.name} to schema {kind.schema} removes {path} from up to {{}}."
@@ -315,15 +340,15 @@ class KindScan:
 
     def _misdirected(self, last_step: object) -> Iterator[Impact]:
         """Yield the renames to a name that is not declared, which take a value away from its players."""
+        if not isinstance(last_step, DeclaredMigration):
+            return
         kind = self._kind
         nested = {path.rpartition(".")[2] for each in kind.fields.values() for path, _ in each.type.members}
-        for path, name in last_step.moved.items() if isinstance(last_step, DeclaredMigration) else ():
+        for path, name in last_step.moved.items():
+            was_stored = path.partition(".")[0] in self._stored
             is_hidden = any(each.rpartition(".")[2] == name for each in self.invisible)
-            if (
-                path.partition(".")[0] in self._stored
-                and is_hidden
-                and name not in (nested if "." in path else kind.fields)
-            ):
+            declared_names = nested if "." in path else set(kind.fields)
+            if was_stored and is_hidden and name not in declared_names:
                 text = (
                     f"Migrating the kind {kind.name} to schema {kind.schema} renames {path} to {name}, which "
                     "is not declared, so the game loses it in up to {}. Check the spelling."

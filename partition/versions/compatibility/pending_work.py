@@ -46,7 +46,7 @@ NOUNS: Final = {
     StoredLoan.KIND: "loan",
     StoredSession.KIND: "bot",
 }
-"""The system objects that can name a handler."""
+"""The kinds of system objects that can name a handler, each with the noun by which messages count them."""
 
 OPERATIONS: Final = {Waiter.KIND: "operation", OUTBOX_MESSAGE: "body"}
 """The fields that hold a packed operation."""
@@ -74,14 +74,17 @@ def records_in(image: Image) -> Iterator[dict[str, Any]]:
 
 
 def _handlers_of(kind: str, record: dict[str, Any]) -> set[str]:
+    """Return the stored names of the handlers that a record will run."""
     if kind == StoredSession.KIND:
-        return set(record.get("hears", {}).values())
-    if record.get("op") == "room.call" or not (
-        isinstance(record.get("arguments"), dict) or kind == StoredLoan.KIND
-    ):
+        return set(record.get("hears", {}).values())  # a bot's handlers for messages
+    if record.get("op") == "room.call":
+        return set()  # its `method` is the name that a client has sent
+    is_call = isinstance(record.get("arguments"), dict)
+    if not is_call and kind != StoredLoan.KIND:
         return set()
-    # A job's `then` has a continuation of its own.
-    names = record.get("method"), record.get("function"), kind != Job.KIND and record.get("then")
+    names = [record.get("method"), record.get("function")]
+    if kind != Job.KIND:  # a job's `then` has a continuation of its own
+        names.append(record.get("then"))
     return {name for name in names if isinstance(name, str)}
 
 
@@ -116,16 +119,17 @@ class WorkScan:
         running = {name for name, each in old.handlers.items() if each.is_running}
         self._removed = running - new.handlers.keys()
         self._differences = {name: each for name, each in differences.items() if each}
-        self._of_results = {
-            name: of_result
-            for name, each in differences.items()
-            if (of_result := [found for found in each if found.place.old[:1] == (RESULT,)])
-            and self._handlers[name].signature.result
-            and RESULT in old.handlers[name].shape.slots
-        }
+        self._of_results: dict[str, list[Difference]] = {}
+        """By handler, the differences in the type of the `result` that it gets as a `then`."""
+        for name, of_handler in differences.items():
+            of_result = [each for each in of_handler if each.place.old[:1] == (RESULT,)]
+            had_result = RESULT in old.handlers[name].shape.slots
+            if of_result and had_result and self._handlers[name].signature.result:
+                self._of_results[name] = of_result
         # A new plugin, or a rename with a mistyped old name, can leave work stranded that it should rescue.
-        extended = {new.handlers[name].plugin for name in new.handlers.keys() - running}
-        self._rechecked = extended & table.with_renames | set(table.plugins) - set(old.plugins)
+        with_new_handlers = {new.handlers[name].plugin for name in new.handlers.keys() - running}
+        attached = set(table.plugins) - set(old.plugins)
+        self._rechecked = attached | (with_new_handlers & table.with_renames)
 
     @property
     def is_needed(self) -> bool:
@@ -140,22 +144,28 @@ class WorkScan:
         for name in _handlers_of(kind, record):
             oid = record.get("target") or record.get("origin") or record.get("caller", {}).get("user", 0)
             if name in self._differences and arguments is not None and not is_client_call(name):
-                problems = set(
-                    self._problems(name, {key: arguments[key] for key in arguments.keys() - {RESULT}})
-                )
-                if (
-                    not problems
-                    and name in current
-                    and self._bind(name, current[name]) != self._bind(name, arguments)
-                ):
-                    problems = {unmigrated_sentence(f"an argument of {name}", self._redefined)}
-                for text in problems:
+                for text in self._problems_of_arguments(name, arguments, current):
                     self._findings.add(text, noun, oid)
-            elif name in self._removed or (
-                name not in self._handlers and name.partition(".")[0] in self._rechecked
-            ):
+            elif self._is_missing(name):
                 harms = arguments is not None and self._is_stranded(name)
                 self._findings.add(self._describe_removal(name), noun, oid, harms=harms)
+
+    def _problems_of_arguments(
+        self, name: str, stored: dict[str, Any], current: Mapping[str, Any]
+    ) -> set[str]:
+        without_result = {key: value for key, value in stored.items() if key != RESULT}
+        if problems := set(self._problems(name, without_result)):
+            return problems
+        # A timer from before an earlier migration must get the same arguments as one that is set today.
+        if name in current and self._bind(name, current[name]) != self._bind(name, stored):
+            return {unmigrated_sentence(f"an argument of {name}", self._redefined)}
+        return set()
+
+    def _is_missing(self, name: str) -> bool:
+        if name in self._removed:
+            return True
+        plugin = name.partition(".")[0]
+        return plugin in self._rechecked and name not in self._handlers
 
     def _bind(self, name: str, arguments: dict[str, Any]) -> object:
         try:
@@ -164,12 +174,12 @@ class WorkScan:
             return None
 
     def _is_stranded(self, name: str) -> bool:
-        """A client gets an error instead, and detaching a plugin is meant to suspend its work."""
-        return (
-            name in self._removed
-            and self._old[name].plugin in self._table.plugins
-            and not is_client_call(name)
-        )
+        """Whether it is a harm of this change that a handler is missing."""
+        if name not in self._removed:
+            return False  # the running version lacks it too
+        if self._old[name].plugin not in self._table.plugins:
+            return False  # detaching a plugin is meant to suspend its work
+        return not is_client_call(name)  # a client gets an error instead
 
     def _problems(self, name: str, values: dict[str, Any]) -> Iterator[str]:
         """Test a handler's arguments, or else its result. No message shows them to operators."""
@@ -183,14 +193,14 @@ class WorkScan:
             else:
                 signature.bind_internal(after, _NO_RESULT if RESULT in self._old[name].shape.slots else None)
         except (ClientError, ValueError):
-            cause = cause_of_failure(differences, values, after)
-            yield (
-                sentence(cause, f"so {name} cannot run {{}}")
-                if cause
-                else f"{name} cannot read the values of {{}}. To prevent that, declare what is renamed or "
-                "dropped with plugin.migrate, let each conversion accept all old values, and give a default "
-                "to what holds a dropped enum member."
-            )
+            if cause := cause_of_failure(differences, values, after):
+                yield sentence(cause, f"so {name} cannot run {{}}")
+            else:
+                yield (
+                    f"{name} cannot read the values of {{}}. To prevent that, declare what is renamed or "
+                    "dropped with plugin.migrate, let each conversion accept all old values, and give a "
+                    "default to what holds a dropped enum member."
+                )
             return
         for each in silent_changes(differences, values, after, self._table.former_forms.get(handler.plugin)):
             yield sentence(each, f"which changes {{}} of {name}")

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from partition.versions.compatibility.differences import Difference, Effect, Place
 from partition.versions.compatibility.shapes import Shape, dotted
 
-_BOUND: Final = re.compile(r"(.*(?:least|most|than)) (-?[0-9]+(?:\.[0-9]+)?)")
+_BOUND: Final = re.compile(r"(?P<words>.*(?:least|most|than)) (?P<number>-?[0-9]+(?:\.[0-9]+)?)")
 MAX_NAMED_MEMBERS: Final = 5
 
 
@@ -34,58 +34,80 @@ def compare_limits(old: Shape, new: Shape, place: Place) -> Iterator[Difference]
 
 
 def _implies(old: str, new: str) -> bool:
-    before, after = _BOUND.fullmatch(old), _BOUND.fullmatch(new)
-    if not before or not after or before[1] != after[1]:
+    """Whether one limit implies another, as "be at most 5" implies "be at most 9"."""
+    before = _BOUND.fullmatch(old)
+    after = _BOUND.fullmatch(new)
+    if not before or not after or before["words"] != after["words"]:
         return old == new
-    growth = float(after[2]) - float(before[2])
-    return growth <= 0 if before[1].endswith(("least", "greater than")) else growth >= 0
+    growth = float(after["number"]) - float(before["number"])
+    is_lower_bound = before["words"].endswith(("least", "greater than"))
+    return growth <= 0 if is_lower_bound else growth >= 0
 
 
 def compare_members(
     old: Shape, new: Shape, place: Place, retired: Mapping[str, Shape]
 ) -> Iterator[Difference]:
     """Yield the values of an enum that are gone, or stand for another member."""
-    names, moved = set(new.members.values()) - {""}, {}
-    spellings = {repr(name.lower()) for name in names}
+    new_names = set(new.members.values()) - {""}
+    lowercase_names = {repr(name.lower()) for name in new_names}
+    moved = {}  # the members that get another value, as when one is inserted above an `auto()`
     for value, name in (old.former | old.members).items():
-        here, holds = replace(place, member=f"={value}"), _is_one_of(old, [value])
+        was_declared = value in old.members  # otherwise an earlier migration has replaced it
+        here = replace(place, member=f"={value}")
+        holds = _is_one_of(old, [value])
         if value in new.members:
-            # A rollback brings back a member that a migration has merged or dropped.
-            name_then = retired.get(dotted((*place.old, here.member)), Shape("")).name
-            if _keeps_meaning(old, new, value, name) or (
-                value not in old.members and name_then == new.members[value]
-            ):
+            if _keeps_meaning(old, new, value, name):
                 continue
-            if value in old.members and new.former.get(repr(name), name) in names:
+            retired_name = retired.get(dotted((*place.old, here.member)), Shape("")).name
+            if not was_declared and retired_name == new.members[value]:
+                continue  # a rollback brings back a member that a migration has merged or dropped
+            current_name = new.former.get(repr(name), name)
+            if was_declared and current_name in new_names:
                 moved[value] = name
             else:
                 yield Difference(Effect.MISREADS, place, *_describe_replacement(old, new, value), holds)
         elif value in new.former:
-            if value in old.members or new.former[value] != name:
-                gone = Shape("choice", name) if value in old.members else None
-                effect = Effect.MIGRATES if new.former[value] else Effect.DROPS
-                yield Difference(effect, here, f"{new}.{name} is no longer declared", "", holds, gone)
-        elif value in old.members and name in names:
+            if not was_declared and new.former[value] == name:
+                continue  # both versions migrate it alike
+            gone = Shape("choice", name) if was_declared else None
+            effect = Effect.MIGRATES if new.former[value] else Effect.DROPS
+            yield Difference(effect, here, f"{new}.{name} is no longer declared", "", holds, gone)
+        elif was_declared and name in new_names:
             moved[value] = name
-        elif value in old.members or value.lower() not in spellings:  # else a name, which was never stored
-            # Flags may read a removed number as a combination.
-            effect = Effect.MISREADS if new.form == "flags" != old.form else Effect.UNLISTED
+        elif not was_declared and value.lower() in lowercase_names:
+            continue  # this entry of `former` is a member's name, which was never stored
+        else:
+            # Flags may read a removed number as a combination: 3 as 1 | 2.
+            becomes_flags = new.form == "flags" and old.form != "flags"
+            effect = Effect.MISREADS if becomes_flags else Effect.UNLISTED
             yield Difference(effect, place, *_describe_removal(old, new, place, value), holds)
     if moved:
         yield Difference(Effect.MISREADS, place, *_describe_move(new, moved), _is_one_of(old, moved))
 
 
 def _keeps_meaning(old: Shape, new: Shape, value: str, name: str) -> bool:
+    """Whether a value that both versions accept still stands for the member that was called `name`."""
+    if not old.name or not new.name:
+        return True  # the values of a `Literal` stand for themselves
     now = new.members[value]
     is_declared = now in (new.former.get(repr(name), name), new.former.get(value))
     is_alias = f"{name}={now}" in new.labels or f"{now}={name}" in old.labels
     is_restored = value not in old.members and old.former.get(repr(now)) == name
-    return not (old.name and new.name) or is_declared or is_alias or is_restored
+    return is_declared or is_alias or is_restored
 
 
 def _is_one_of(shape: Shape, values: Collection[str]) -> Callable[[Any], bool]:
-    bits = sum(int(value) for value in values if value.isdigit()) if shape.form == "flags" else 0
-    return lambda value: bool(value & bits) if bits and type(value) is int else repr(value) in values
+    """Return a test of whether a plain value is one of these `repr`s, or in flags, includes one."""
+    bits = 0
+    if shape.form == "flags":
+        bits = sum(int(value) for value in values if value.isdigit())
+
+    def is_one_of(value: Any) -> bool:
+        if bits and type(value) is int:
+            return bool(value & bits)
+        return repr(value) in values
+
+    return is_one_of
 
 
 def _describe_move(new: Shape, moved: dict[str, str]) -> tuple[str, str]:
@@ -113,7 +135,8 @@ def _describe_removal(old: Shape, new: Shape, place: Place, value: str) -> tuple
         return f"{place} no longer allows {value}", remedy
     key = f'"{name}"' if value in (repr(name), repr(name.lower())) else value
     added = set(new.members.values()) - set(old.members.values())
-    successor = old.former.get(value) or (added.pop() if len(added) == 1 else "OTHER MEMBER")
+    guess = added.pop() if len(added) == 1 else "OTHER MEMBER"
+    successor = old.former.get(value) or guess
     return (
         f"{new} no longer has {name or value}",
         f'add plugin.migrate({new}, renamed={{{key}: "{successor}"}}), or dropped=[{key}] to delete it',

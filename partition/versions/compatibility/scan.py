@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain, repeat
 from typing import Any
 
 from msgspec import Struct
@@ -42,7 +41,12 @@ class Item(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Scope(Struct, frozen=True):
-    """What a scan must read: these kinds, in all schemas or the listed ones, some with more of `Item`."""
+    """What a scan must read.
+
+    * `kinds`: the schemas to read of each kind, or None for all.
+    * `with_transients`: the kinds whose items need `live`.
+    * `with_current`: the kinds whose items need `current` or `arguments`.
+    """
 
     kinds: dict[str, list[int] | None] = {}
     with_transients: frozenset[str] = frozenset()
@@ -55,7 +59,14 @@ class Scope(Struct, frozen=True):
 
 
 class ScanResult(Struct, frozen=True):
-    """The result of a scan. `declarations` is what the group remembers if it makes the change."""
+    """What a change would do to one group.
+
+    * `impacts`: the values that become unreadable or change their meaning.
+    * `dropped`: the fields that migrations remove.
+    * `canary_impacts`: what goes wrong only while other groups still run the old version.
+    * `has_new_migrations`: the change must be announced to those groups first.
+    * `declarations`: what the group remembers if it makes the change.
+    """
 
     impacts: list[Impact] = []
     dropped: list[Impact] = []
@@ -89,6 +100,7 @@ class Scan:
         self._is_rollback = is_rollback
         self._table, self._counts, self._plugin = table, counts, plugin
         new = self._new = declarations_of(table)
+        # These kinds have objects, but the group does not remember their types. They may have any fields.
         unknown = {
             name: Declared(each.plugin, Shape("record"), each.schema, retired=None, is_running=False)
             for name, each in new.kinds.items()
@@ -104,6 +116,8 @@ class Scan:
         self.scope = self._scope()
 
     def _changing(self, old: Declarations) -> Declarations:
+        """Return the declarations of the plugin that changes, and those of earlier versions."""
+
         def select(section: dict[str, Declared]) -> dict[str, Declared]:
             return {
                 name: each
@@ -119,7 +133,8 @@ class Scan:
 
     def _scan_of(self, name: str, differences: list[Difference]) -> KindScan:
         kind, counts = self._table.kinds.by_name[name], Counter(self._counts.get(name, {}))
-        counts[kind.schema] += self._count(USER) if name == self._table.user_kind else 0
+        if name == self._table.user_kind:
+            counts[kind.schema] += self._count(USER)  # they logged in before the game had a kind of users
         forms = self._table.former_forms.get(kind.plugin)
         return KindScan(
             kind=kind,
@@ -197,25 +212,26 @@ class Scan:
         carriers = list(OPERATIONS) if is_carried else []
         for name, scan in self._kinds.items():
             stored_as = self._table.kinds.stored_as(self._table.kinds.by_name[name])
-            with_transients.update(stored_as if scan.reads_transients else ())
+            if scan.reads_transients:
+                with_transients.update(stored_as)
             if scan.reads_all:
                 kinds |= dict.fromkeys([*stored_as, *carriers])
             elif scan.outdated_schemas:
                 kinds[name] = scan.outdated_schemas
-        return Scope(
-            kinds | dict.fromkeys(NOUNS if self._work.is_needed else ()),
-            frozenset(with_transients),
-            self._compared_forms(),
-        )
+        if self._work.is_needed:
+            kinds |= dict.fromkeys(NOUNS)
+        return Scope(kinds, frozenset(with_transients), with_current=self._compared_forms())
 
     def _compared_forms(self) -> frozenset[str]:
-        """A rollback is meant to bring back what the migrations have dropped from dormant values."""
+        """Return the kinds whose dormant values must read as if the running version had rewritten them."""
         old, new = self._old, self._new
         has_reverted = any(self._plugin in ("", name) for name in old.reverted + new.reverted)
         if has_reverted and not self._redefined:
-            return frozenset()
+            return frozenset()  # a rollback is meant to bring back what the migrations have dropped
         kinds = [name for name in self._kinds if old.kinds[name].schema <= new.kinds[name].schema]
-        return frozenset([*kinds, *(NOUNS if old.migrations or self._redefined else ())])
+        if old.migrations or self._redefined:
+            kinds.extend(NOUNS)  # only type migrations apply to the arguments of pending work
+        return frozenset(kinds)
 
     def test(self, items: Iterable[Item]) -> None:
         """Test these items, which run the new version's migrations."""
@@ -223,13 +239,13 @@ class Scan:
             if item.image.kind not in NOUNS:
                 self._test_object(item)
                 continue
-            for record, current in zip(
-                records_in(item.image), chain(item.arguments, repeat({})), strict=False
-            ):
+            current_arguments = iter(item.arguments)
+            for record in records_in(item.image):
+                current = next(current_arguments, {})
                 self._work.test(item.image.kind, record, current)
                 if record.get("op") == "entity.handover" and record.get("data"):
                     self._test_object(_entity_in(record))
-                elif isinstance(record.get("last"), list):
+                elif isinstance(record.get("last"), list):  # a deleted user, kept for `on_delete`
                     self._test_object(Item(Image(*record["last"])))
 
     def _test_object(self, item: Item) -> None:
@@ -311,25 +327,23 @@ class Scan:
         classes = {
             each.borrowed for method in table.all_called().values() for each in method.signature.borrows
         }
-        for name in {
-            name for cls in classes if cls for name in table.kinds.names_of(cls)
-        } & self._kinds.keys():
+        borrowed_kinds = {name for cls in classes if cls for name in table.kinds.names_of(cls)}
+        for name in borrowed_kinds & self._kinds.keys():
             old, new = self._old.kinds[name], self._new.kinds[name]
-            slots = old.shape.slots
-            if old.schema != new.schema or any(
-                slots.get(key, each).shape != each.shape for key, each in new.shape.slots.items()
-            ):
+            common = old.shape.slots.keys() & new.shape.slots.keys()
+            is_retyped = any(old.shape.slots[key].shape != new.shape.slots[key].shape for key in common)
+            if old.schema != new.schema or is_retyped:
                 text = f"Until all groups have this version, transactions may fail to borrow a {name}."
                 yield Impact(text, "kind", 1)
 
     def _stalled_searches(self) -> Iterator[Impact]:
         for kind in self._table.kinds.searchable():
             old, new = self._old.kinds.get(kind.name), self._new.kinds[kind.name]
-            roots = {path.partition(".")[0] for entry in kind.search for path in entry}
-            if old is not None and (
-                old.schema != new.schema
-                or any(old.shape.slots.get(root) != new.shape.slots.get(root) for root in roots)
-            ):
+            if old is None:
+                continue
+            fields = {path.partition(".")[0] for entry in kind.search for path in entry}
+            has_edited_field = any(old.shape.slots.get(name) != new.shape.slots.get(name) for name in fields)
+            if old.schema != new.schema or has_edited_field:
                 text = f"Until all groups have this version, searches for a {kind.name} may fail."
                 yield Impact(text, "kind", 1)
 
@@ -343,26 +357,33 @@ class Scan:
                     )
 
     def _remembered(self) -> Declarations:
+        """Return the new declarations, with the members that this change and earlier ones have removed."""
         remembered = self._new.with_history(self._old)
-        for name, each in remembered.kinds.items():
-            scan, retired = self._kinds.get(name), each.retired
-            if retired is None and (not self._count(name) or (scan and scan.reads_all)):
-                retired = dict.fromkeys(scan.invisible if scan else (), ANY)
-            remembered.kinds[name] = _retiring(each, retired, self._comparison.kinds.get(name, ()))
-        for name, each in remembered.handlers.items():
-            remembered.handlers[name] = _retiring(
-                each, each.retired or {}, self._comparison.handlers.get(name, ())
-            )
+        for name, kind in remembered.kinds.items():
+            retired = kind.retired
+            if retired is None:
+                retired = self._observed_retired(name)
+            if retired is not None:
+                removed = _removed_members(self._comparison.kinds.get(name, ()))
+                remembered.kinds[name] = replace(kind, retired=retired | removed)
+        for name, handler in remembered.handlers.items():
+            removed = _removed_members(self._comparison.handlers.get(name, ()))
+            remembered.handlers[name] = replace(handler, retired=(handler.retired or {}) | removed)
         return remembered
 
+    def _observed_retired(self, kind: str) -> dict[str, Shape] | None:
+        """Return the invisible members of a kind's objects, or None if some objects were not read."""
+        scan = self._kinds.get(kind)
+        has_read_all = scan is not None and scan.reads_all
+        if self._count(kind) and not has_read_all:
+            return None
+        return dict.fromkeys(scan.invisible, ANY) if scan else {}
 
-def _retiring(
-    declared: Declared, retired: dict[str, Shape] | None, differences: Iterable[Difference]
-) -> Declared:
-    removed = {
+
+def _removed_members(differences: Iterable[Difference]) -> dict[str, Shape]:
+    return {
         dotted((*each.place.new, each.place.member)): each.removed for each in differences if each.removed
     }
-    return replace(declared, retired=None if retired is None else retired | removed)
 
 
 def _required_schemas(

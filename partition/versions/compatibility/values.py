@@ -108,29 +108,35 @@ class GroupValues:
     @property
     def awaits_write_back(self) -> bool:
         """Whether an object in the scope is lent, so that another group may have a new value for it."""
-        return any(
-            (image := self.store.image(oid)) and image.kind in self._scope.kinds for oid in self.store.lent
-        )
+        images = map(self.store.image, self.store.lent)
+        return any(image is not None and image.kind in self._scope.kinds for image in images)
 
     def _delivered_messages(self) -> Iterator[Item]:
-        for _ in range(len(self._messages) if OUTBOX_MESSAGE in self._scope.kinds else 0):
-            if (image := self._messages.popleft()).oid not in self.store:
+        if OUTBOX_MESSAGE not in self._scope.kinds:
+            return
+        for _ in range(len(self._messages)):  # not until it is empty, because the game keeps sending
+            image = self._messages.popleft()
+            if image.oid not in self.store:
                 yield Item(image)
 
     def _continuations(self) -> Iterator[Item]:
-        for work in list(self._in_memory()) if Continuation.KIND in self._scope.kinds else ():
+        """Yield each `then` that waits only in memory, in the form of a stored one."""
+        if Continuation.KIND not in self._scope.kinds:
+            return
+        for work in list(self._in_memory()):
             record = {"origin": work.oid, "then": work.then, "arguments": work.arguments, "starts": 1}
             yield Item(Image(0, Continuation.KIND, 1, _pack(record)))
 
     def _item(self, image: Image) -> Item:
         self.store.pack_excess()
-        scope, live, current = self._scope, None, None
+        scope = self._scope
         if image.kind in NOUNS:
-            records = records_in(image) if image.kind in scope.with_current else ()
-            return Item(
-                image,
-                arguments=tuple(current_arguments(image.kind, each, self._handlers) for each in records),
-            )
+            if image.kind not in scope.with_current:
+                return Item(image)
+            arguments = (current_arguments(image.kind, each, self._handlers) for each in records_in(image))
+            return Item(image, arguments=tuple(arguments))
+        live = None
+        current = None
         with suppress(PluginLoadError, *PACK_ERRORS):  # the running version cannot read it either
             if image.kind in scope.with_current:
                 current = self._in_current_form(image)

@@ -32,7 +32,10 @@ from partition.versions.impact.outline import (
 
 
 class MapChanges:
-    """Compares the maps of the world `name`. `running` is None if it is not attached now."""
+    """Compares the maps of the world `name`. `running` is None if it is not attached now.
+
+    A map's `stored` name is its first one, under which its data stays after a rename.
+    """
 
     def __init__(
         self, name: str, running: WorldKind | None, old: Outline, new: Outline, census: Census
@@ -63,13 +66,15 @@ class MapChanges:
         """Count the entities whose spawn points are gone. Deleting a changed entity needs consent."""
         for stored, new in self._new.maps.items():
             for kind in self._kinds_at_risk(stored, new):
-                counts = Counter(self._without_point(stored, kind))
+                holds_data = list(self._without_point(stored, kind))
+                changed = holds_data.count(True)
                 text = f"Removing or moving spawn points of {self._label(stored)} deletes {{}}"
-                is_partial = new.spawn_points is None and bool(counts[True])
-                yield Impact(f"{text}.", f"{kind} object", counts[False])
-                yield Impact(
-                    f"{text} and the data stored there.", f"{kind} object", counts[True], True, is_partial
-                )
+                noun = f"{kind} object"
+                yield Impact(f"{text}.", noun, len(holds_data) - changed)
+                # Of a generated map, only a sample of the chunks has been generated again.
+                is_partial = new.spawn_points is None and changed > 0
+                text += " and the data stored there."
+                yield Impact(text, noun, changed, deletes=True, is_partial=is_partial)
 
     def _kinds_at_risk(self, stored: str, new: MapOutline) -> list[str]:
         old = self._old.maps.get(stored)
@@ -83,10 +88,14 @@ class MapChanges:
 
     def _without_point(self, stored: str, kind: str) -> Iterator[bool]:
         """Yield, for each entity that loses its spawn point, whether it holds data."""
-        running, points = self._running, self._new.maps[stored].spawn_points
-        declared = next((each for each in running.kinds if each.kind.name == kind), None) if running else None
+        running = self._running
+        points = self._new.maps[stored].spawn_points
+        declared = None
+        fixed_points = {}
+        if running is not None:
+            declared = next((each for each in running.kinds if each.kind.name == kind), None)
+            fixed_points = {each.name: each for each in running.spawn_points.get(stored, ())}
         defaults = lasting_fields(declared) if declared else {}
-        fixed_points = {each.name: each for each in running.spawn_points.get(stored, ())} if running else {}
         regenerated = self._unstored_chunks if points is None else {}
         for fields in self._census.read(kind, f"#{kind}@"):
             zone, _, point = fields.get("spawn_point", "").rpartition("#")
@@ -97,12 +106,14 @@ class MapChanges:
             if kept is None or point in kept:
                 continue
             if running is None or declared is None or stored not in self._old.maps:
-                yield True
-            # Without a point in the running version, an earlier change has already doomed the entity.
-            elif former := (self._generate(running, place, key) or fixed_points).get(point):
-                yield has_changed(
-                    fields, {name: former.fields.get(name, value) for name, value in defaults.items()}
-                )
+                yield True  # its initial values are unknown, so it may hold data
+                continue
+            running_points = self._generate(running, place, key) or fixed_points
+            former = running_points.get(point)
+            if former is None:
+                continue  # an earlier change has already doomed the entity
+            initial = {name: former.fields.get(name, value) for name, value in defaults.items()}
+            yield has_changed(fields, initial)
 
     @cached_property
     def _unstored_chunks(self) -> dict[str, frozenset[str]]:
@@ -121,7 +132,9 @@ class MapChanges:
         if self._running is not None and not removed:
             return
         counts = self._objects_by_map
-        for stored in removed or counts.keys() - {"", *self._new.maps}:
+        if not removed:  # a detached world returns, and its objects tell which maps it has had
+            removed = counts.keys() - {"", *self._new.maps}
+        for stored in removed:
             text = self._describe_orphans(stored)
             yield Impact(text, "object", counts[stored])
 
