@@ -102,6 +102,14 @@ class Loaded(Struct, frozen=True):
     needed_sources: list[str] = field(name="needs_newer")
     differences: dict[str, list[str]]
 
+    def require_level(self, plugin: str, active_level: int) -> None:
+        """Raise PluginLoadError if a plugin has to wait for the end of an upgrade of ConnServer."""
+        needed_level, feature = self.features.get(plugin, (0, ""))
+        if active_level < needed_level:
+            raise PluginLoadError(
+                f"{feature}, which the previous release cannot do; run `cs-cluster upgrade --finish` first"
+            )
+
 
 class Reply(Struct, frozen=True):
     """The answer to any request."""
@@ -147,9 +155,8 @@ class Checker:
     def _load(self, request: Load) -> Loaded | None:
         with plugin_warnings() as warnings:
             table, newer = _import(request)
-        if request.can_revert and (
-            lacks_migrations(request.old, table) or _lowered_kinds(request.old, table)
-        ):
+        is_older_code = lacks_migrations(request.old, table) or bool(_lowered_kinds(request.old, table))
+        if request.can_revert and is_older_code:
             return None
         if request.needs_login:
             table.require_login()
@@ -189,9 +196,9 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
     ceiling = used + PLUGIN_CHECK_MEMORY_BYTES
     system.set_memory_limit(used + spare)
     try:
-        plugins, newer, earlier_sources = (
-            [*map(load, each)] for each in (request.plugins, request.newer, request.earlier_sources)
-        )
+        plugins = [load(folder) for folder in request.plugins]
+        newer = [load(folder) for folder in request.newer]
+        earlier_sources = [load(folder) for folder in request.earlier_sources]
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
         table = assemble(
@@ -215,10 +222,12 @@ def _rewritten_kinds(request: Load, table: PluginTable) -> set[str]:
     """Return the kinds of which the group neither has nor can get values in a higher schema."""
     rewritten = set()
     for name, kind in table.kinds.by_name.items():
-        if table.travels(kind) or kind.transients:  # the schemas of snapshots are not counted
-            continue
+        if table.travels(kind):
+            continue  # another group can still send one
+        if kind.transients:
+            continue  # `counts` lacks the schemas of snapshots
         if name == table.user_kind and any(map(reads_last_fields, table.deletions)):
-            continue  # nor are those of deleted guests whose handlers are parked
+            continue  # a parked `on_delete` can hold a deleted guest, which `counts` lacks too
         if all(schema <= kind.schema for schema in request.stored.counts.get(name, ())):
             rewritten.add(name)
     return rewritten - _lowered_kinds(request.old, table)
@@ -226,12 +235,15 @@ def _rewritten_kinds(request: Load, table: PluginTable) -> set[str]:
 
 def lacks_migrations(old: Declarations, table: PluginTable) -> bool:
     """Whether the `old` version has type migrations that these plugins lack, or schemas they cannot read."""
-    return bool(set(old.migrations) - set(table.type_migrations)) or any(
-        to not in kind.down
-        for name, kind in table.kinds.by_name.items()
-        if name in old.kinds
-        for to in range(kind.schema, old.kinds[name].schema)
-    )
+    if not set(old.migrations) <= set(table.type_migrations):
+        return True
+    for name, kind in table.kinds.by_name.items():
+        if name not in old.kinds:
+            continue
+        steps_down = range(kind.schema, old.kinds[name].schema)
+        if any(to not in kind.down for to in steps_down):
+            return True
+    return False
 
 
 def needed_features(table: PluginTable) -> dict[str, tuple[int, str]]:

@@ -54,9 +54,8 @@ class LiveScan:
         while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items, count), self._loop).result():
             started = time.monotonic()
             yield batch
-            count = (
-                min(2 * count, BATCH_ITEMS) if time.monotonic() - started < BATCH_S else len(batch) // 2 + 1
-            )
+            was_quick = time.monotonic() - started < BATCH_S
+            count = min(2 * count, BATCH_ITEMS) if was_quick else len(batch) // 2 + 1
 
     async def _next_batch(self, items: Iterator[Item], count: int) -> list[Item]:
         batch, size, deadline = [], 0, time.monotonic() + SLICE_S
@@ -86,14 +85,17 @@ class LiveScan:
             self._scan = await asyncio.to_thread(
                 Scan, plan.old, table, self.values.store.counts(), plan.name, is_rollback=plan.is_rollback
             )
-        give_up_at = time.monotonic() + WRITE_BACK_WAIT_S * is_last
-        while not self._test_slice(self._scan) or (
-            time.monotonic() < give_up_at and self.values.awaits_write_back
-        ):
+        give_up_at = time.monotonic() + WRITE_BACK_WAIT_S
+        while True:
+            has_caught_up = self._test_slice(self._scan)
+            may_wait = is_last and time.monotonic() < give_up_at
+            if has_caught_up and not (may_wait and self.values.awaits_write_back):
+                return
             self._report("objects that were written meanwhile")
             await asyncio.sleep(0.001)
 
     def _test_slice(self, scan: Scan) -> bool:
+        """Test written items for one time slice, and return whether none is left."""
         deadline = time.monotonic() + CATCH_UP_SLICE_S
         for item in self.values.written():
             scan.test([item])

@@ -57,14 +57,15 @@ class LoadedPlugins(Struct, frozen=True):
 
         `new` has the `Conversions.differences` of the versions that replace them, if those are known.
         """
-        return [
-            note
-            for name, each in self.table.conversions.items()
-            if each.is_legacy
-            for note in reload_notes(
-                name, each.differences if new is None else each.differences.intersection(new.get(name, ()))
-            )
-        ]
+        notes = []
+        for name, conversions in self.table.conversions.items():
+            if not conversions.is_legacy:
+                continue
+            differences = conversions.differences
+            if new is not None:
+                differences = differences.intersection(new.get(name, ()))
+            notes += reload_notes(name, differences)
+        return notes
 
 
 class _Import(Struct):
@@ -76,8 +77,12 @@ class _Import(Struct):
     is_active: bool = False
     is_expired: bool = False
 
+    def has_changed_globals(self) -> bool:
+        return self.snapshot is not None and self.snapshot.has_changed()
+
     def is_stale(self) -> bool:
-        return self.is_expired and self.snapshot is not None and self.snapshot.has_changed()
+        """Whether it must be imported again before it runs, because a global may be an outdated cache."""
+        return self.is_expired and self.has_changed_globals()
 
 
 def no_plugins() -> LoadedPlugins:
@@ -131,8 +136,12 @@ class PluginLoader:
     def activate(self, loaded: LoadedPlugins) -> None:
         """Record that these plugins run from now on, and let libraries find them by name."""
         for each in list(self._plugins.values()):  # a thread may be importing the next version
-            was_active, each.is_active = each.is_active, each.plugin.package in loaded.packages
-            each.is_expired = not each.is_active and (was_active or each.is_expired)
+            if each.plugin.package in loaded.packages:
+                each.is_active = True
+                each.is_expired = False
+            elif each.is_active:  # it is being replaced, and a rollback may bring it back
+                each.is_active = False
+                each.is_expired = True
         for package in loaded.packages:
             package.activate()
 
@@ -140,8 +149,9 @@ class PluginLoader:
         """Record that another worker has taken over. Returns whether a plugin must be loaded again."""
         active = [each for each in list(self._plugins.values()) if each.is_active]
         for each in active:
-            each.is_expired = True
-            each.is_expired = each.is_stale()
+            each.is_expired = True  # for a thread that loads it during the comparison
+            if not each.has_changed_globals():
+                each.is_expired = False
         return any(each.is_expired for each in active)
 
     def library_warnings(self, copies: list[tuple[StagedPlugin, StagedPlugin | None]]) -> list[str]:
@@ -183,7 +193,9 @@ class PluginLoader:
     ) -> PluginSet:
         """Return the set in which these plugins, or all, take migrations only from versions that load."""
         digests = plugin_set.digests
-        for plugin in (each for each in plugin_set.plugins if names is None or each.name in names):
+        for plugin in plugin_set.plugins:
+            if names is not None and plugin.name not in names:
+                continue
             for version in plugin.migration_sources:
                 try:
                     self._migration_source(self._copy(plugin, version, code))

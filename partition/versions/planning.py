@@ -13,6 +13,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginPlan,
     ResetFieldRow,
 )
+from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.protocol.records import convert
 from partition.declared.plugin_table import PluginTable
 from partition.objects.tables.image_tables import ImageSnapshot
@@ -21,13 +22,15 @@ from partition.versions.compatibility.scan import ScanResult
 from partition.versions.compatibility.stored_data import StoredData
 from partition.versions.dry_load import Loaded
 from partition.versions.impact.assess import assess
-from partition.versions.plugin_set import (
-    PluginSet,
-)
+from partition.versions.loading import DEFAULT_HANDLER_TIMEOUT_MS, PluginLoader
+from partition.versions.plugin_set import PluginSet, Version
 
 
 class PluginChange(Struct, frozen=True):
     """An operator's command to change the plugins of a group.
+
+    `action` is "attach", "detach", "reload", "rollback" or "announce". The last keeps the running version,
+    and gives it the migrations of the version to which other groups are about to switch.
 
     `code` is the package of a new version, which was read from `folder`. `revision` is that of the plugin set
     against which the command was checked, or None if it was not checked.
@@ -45,11 +48,45 @@ class PluginChange(Struct, frozen=True):
         """Return the change that a request asks for. Raises ValueError if it does not fit its action."""
         if not request.name and request.action != "attach":
             raise ValueError("`name` must be the name of a plugin")
-        if request.action != "announce" and bool(request.code) != (request.action in ("attach", "reload")):
+        needs_code = request.action in ("attach", "reload")
+        if request.action != "announce" and bool(request.code) != needs_code:
             raise ValueError("`code` is required for attach and reload, and not allowed for other actions")
         return cls(
             request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
         )
+
+    def require_revision(self, revision: int) -> None:
+        """Raise Retryable or PluginLoadError if the change was checked against another plugin set."""
+        if self.revision is None or self.revision == revision:
+            return
+        if self.revision > revision:
+            raise Retryable(f"this replica has not applied the last plugin change yet: {TRY_AGAIN}")
+        raise PluginLoadError(
+            f"the plugins were changed by another command (revision {revision}, expected "
+            f"{self.revision}); check `cs-cluster plugin list` and try again"
+        )
+
+    def applied_to(
+        self, before: PluginSet, code: dict[str, bytes], loader: PluginLoader
+    ) -> tuple[str, PluginSet]:
+        """Return the changed plugin's name and the new set. New code is staged, and added to `code`."""
+        if self.action == "detach":
+            return self.name, before.detached(self.name)
+        if self.action == "rollback":
+            return self.name, before.rolled_back(self.name)
+        if not self.code:  # it announces the previous version, whose code the group has
+            return self.name, before.with_source(self.name)
+        copy = loader.stage(self.code, self.folder)
+        name = copy.manifest.name
+        code[copy.digest] = self.code
+        version = Version(copy.manifest.version, copy.digest, self.folder)
+        if self.action == "attach":
+            return name, before.attached(name, version, self.timeout_ms or DEFAULT_HANDLER_TIMEOUT_MS)
+        if self.action == "announce":
+            return name, before.with_source(name, version)
+        if name != self.name:
+            raise PluginLoadError(f"{self.folder} contains plugin {name}, not {self.name}")
+        return name, before.reloaded(name, version, self.timeout_ms)
 
 
 class PlanInput(Struct, frozen=True):
@@ -109,7 +146,7 @@ class PlannedChange(Struct, frozen=True):
             for kind, new in loaded.outline.kept_s.items()
             if new < kept_s.get(kind, 0)
         ]
-        # A version may have been rolled back because importing it crashes workers.
+        # Drop the sources that are not needed: one may have been rolled back because its import crashes.
         after = replace(
             self.plugin_set.keeping_sources(loaded.needed_sources), declarations=result.declarations
         )

@@ -164,9 +164,10 @@ class PluginSet(Struct, frozen=True):
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
-        return self._replaced(replace(plugin, chosen=plugin.previous, previous=plugin.chosen)).reverting(name)
+        swapped = replace(plugin, chosen=plugin.previous, previous=plugin.chosen)
+        return self._replaced(swapped).with_source(name)
 
-    def reverting(self, name: str, version: Version | None = None) -> PluginSet:
+    def with_source(self, name: str, version: Version | None = None) -> PluginSet:
         """Return the same revision, in which this version, or else the previous one, becomes `newer`.
 
         It takes precedence over the earlier sources, because it may use their schema numbers again.
@@ -222,7 +223,9 @@ class PluginSet(Struct, frozen=True):
             fields["declarations"] = self.declarations
         if self.fixed:
             fields["fixed"] = self.fixed
-        return {**fields, "sensitive": sorted(self.once_sensitive)} if self.once_sensitive else fields
+        if self.once_sensitive:
+            fields["sensitive"] = sorted(self.once_sensitive)
+        return fields
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> PluginSet:
@@ -272,8 +275,9 @@ def plugin_set_oid(first_partition: int) -> ObjectId:
 def read_plugin_set(store: Store, first_partition: int) -> PluginSet | None:
     """Return a group's stored plugin set, or None if it has none yet or the object is damaged."""
     image = store.image(plugin_set_oid(first_partition))
-    records = [] if image is None or image.kind != PLUGIN_SET_KIND else list(readable([image]))
-    return PluginSet.of(records[0][1]) if records else None
+    if image is None or image.kind != PLUGIN_SET_KIND:
+        return None
+    return next((PluginSet.of(fields) for _, fields in readable([image])), None)
 
 
 def read_code(store: Store) -> dict[str, bytes]:

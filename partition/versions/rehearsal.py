@@ -107,21 +107,26 @@ class Rehearser:
         folders = {name: each.path for name, each in configured.items() if each.in_group(group)}
         kept = stored
         for plugin in stored.plugins:
+            # A plugin that an operator has attached from another directory is not the deployment's to detach.
             is_deployed = plugin.name in configured or Path(plugin.chosen.folder).is_relative_to(self._game)
             if is_deployed and plugin.name not in folders:
                 kept = kept.detached(plugin.name)
-        findings.lacks_migration_source |= loader.without_unloadable_sources(kept, code) != kept
+        loadable = loader.without_unloadable_sources(kept, code)
+        if loadable != kept:
+            findings.lacks_migration_source = True
         wanted = with_folders(self._with_attached(kept, folders), folders, loader, code, old)
         table = loader.load(wanted, code).table
         if wanted == kept:
             return
-        findings.level = max([findings.level, *(level for level, _ in needed_features(table).values())])
-        findings.lacks_migration_source |= not findings.stored_loads and lacks_migrations(old, table)
+        for level, _ in needed_features(table).values():
+            findings.level = max(findings.level, level)
+        if not findings.stored_loads and lacks_migrations(old, table):
+            findings.lacks_migration_source = True  # the running version would be that source
         load = BulkLoad()
         for _ in snapshot.read_into(load):
             pass
         store = load.finish()
-        # `deploy` makes a rollback of a return to the previous version.
+        # If the files are those of the previous version, `deploy` rolls back instead of reloading.
         known = {each.digest for plugin in kept.plugins for each in (plugin.chosen, plugin.previous) if each}
         is_rollback = all(plugin.chosen.digest in known for plugin in wanted.plugins)
         result = check_offline(store, stored, running, old, table, is_rollback=is_rollback)

@@ -45,7 +45,9 @@ def with_folders(
     As in a reload, the replaced versions become migration sources, but only if they can be imported.
     """
     changed = []
-    for plugin in (each for each in plugin_set.plugins if each.name in folders):
+    for plugin in plugin_set.plugins:
+        if plugin.name not in folders:
+            continue
         if any(map(loader.is_blocked, plugin.migration_sources)):
             plugin_set = plugin_set.without_sources(plugin.name)
         try:
@@ -59,9 +61,10 @@ def with_folders(
             code[package.digest] = package.data
             changed.append(plugin.name)
     plugin_set = loader.without_unloadable_sources(plugin_set, code, changed)
-    if lacks_migrations(old, loader.load(plugin_set, code).table):
+    table = loader.load(plugin_set, code).table
+    if lacks_migrations(old, table):  # the operator has put older code into a folder
         for name in changed:
-            plugin_set = plugin_set.reverting(name)
+            plugin_set = plugin_set.with_source(name)
     return loader.without_unloadable_sources(plugin_set, code, changed)
 
 
@@ -110,7 +113,8 @@ def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> Plu
     result, is_partial = scan.result(), time.monotonic() >= deadline
     for impact in result.impacts:
         if impact.harms:
-            log.error(
-                "plugins.harmful", reason=str(replace(with_names(impact, [store]), is_partial=is_partial))
-            )
-    return replace(repaired, declarations=b"" if is_partial else result.declarations)
+            harm = replace(with_names(impact, [store]), is_partial=is_partial)
+            log.error("plugins.harmful", reason=str(harm))
+    if is_partial:
+        return replace(repaired, declarations=b"")  # the objects that were not read may have any fields
+    return replace(repaired, declarations=result.declarations)

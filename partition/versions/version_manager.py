@@ -1,9 +1,21 @@
 """Decides which plugins a worker runs: loads its group's plugin set, and carries out changes to it.
 
-The plugin set is part of the group's state; cluster.toml applies only until a group has stored one. A change
-is tested in a separate process (`plan`), loaded alongside the running plugins by one replica after another
-(`prepare`), and activated between two calls (`switch`). A worker that cannot load its group's plugin set
-reports the error and does not become primary.
+The plugins come from one of three places:
+
+* The plugin set in the group's state, which is the usual case.
+* cluster.toml, until a new group's first primary has stored its plugin set.
+* The plugins' folders, as a last resort if no node can load the stored set. Until then, a worker that cannot
+  load it reports its `problem` and does not become primary.
+
+An operator's change takes these steps, which `partition.process.plugin_commands` drives:
+
+1. `plan` computes the new set, and tests it in a separate process.
+2. `prepare` imports it alongside the running plugins, on one replica after another.
+3. `switch` stores it on the primary, between two calls.
+4. The backups find it in the log (`plugin_set_changed`), and follow with `deferred_load`.
+
+Imports are slow, so most run in threads. Those get what they need of the `Store` as an argument, such as a
+`PlanInput`, because the store keeps changing.
 """
 
 from __future__ import annotations
@@ -28,7 +40,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.config.plugin_manifest import check_needs
-from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
+from connserver.errors import PluginLoadError
 from connserver.plugin.package import pack
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import convert
@@ -39,13 +51,12 @@ from partition.objects.store import Store
 from partition.objects.tables.image_tables import ImageSnapshot
 from partition.versions import dry_run
 from partition.versions.compatibility.declarations import Declarations, declarations_of
-from partition.versions.compatibility.fixed_options import remember_options
+from partition.versions.compatibility.fixed_options import FixedOptions, remember_options
 from partition.versions.compatibility.scan import Item, Scope
 from partition.versions.compatibility.stored_data import StoredData, stored_data
 from partition.versions.dry_load import Load, MemoryBudget
 from partition.versions.impact.detached_worlds import remember_detached_worlds
 from partition.versions.loading import (
-    DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
     PluginLoader,
     no_plugins,
@@ -75,7 +86,9 @@ class VersionManager:
     def __init__(
         self, group: int, initial_groups: Groups, loader: PluginLoader, configured: Sequence[tuple[Path, int]]
     ) -> None:
-        self._current = self._placeholder = no_plugins()
+        self._placeholder = no_plugins()
+        """What `current` is until the first plugins are loaded."""
+        self._current = self._placeholder
         self.problem = ""
         self._group = group
         self._initial_groups = initial_groups
@@ -84,12 +97,15 @@ class VersionManager:
         self._configured_set: PluginSet | None = None
         self._configured_code: dict[str, bytes] = {}
         self._requested: PluginSet | None = None
-        """The plugin set of the latest call of `load`."""
+        """The plugin set of the latest call of `load`. It is not `current` if that call has failed."""
         self._last_image: Image | None = None
+        """The stored form of the plugin set when it was last read or written, to notice a change."""
         self._unloadable: PluginSet | None = None
         """The stored plugin set, if no node can load it and the plugins' folders are used instead."""
         self._repaired_code: dict[str, bytes] = {}
+        """The code from those folders by digest, which `store_plugin_set` stores."""
         self._planned_digests: frozenset[str] = frozenset()
+        """The versions of the change that is being planned, whose copies `load` must not delete."""
         self._lock = threading.Lock()
         """Held while plugin code is copied, imported or deleted, which several threads do."""
 
@@ -143,7 +159,7 @@ class VersionManager:
             version = Version(copy.manifest.version, package.digest, str(folder))
             plugin_set = plugin_set.attached(copy.manifest.name, version, timeout_ms)
             self._configured_code[package.digest] = package.data
-        return PluginSet(0, plugin_set.plugins)
+        return PluginSet(revision=0, plugins=plugin_set.plugins)
 
     @property
     def configuration_failed(self) -> bool:
@@ -170,14 +186,16 @@ class VersionManager:
     def stored_plugin_set(self, store: Store) -> tuple[PluginSet | None, dict[str, bytes]]:
         """Return the arguments for `load`: the stored plugin set and, unless it is loaded, its code."""
         plugin_set = read_plugin_set(store, self._first_partition(store))
-        loaded = plugin_set is None or self._has_loaded(plugin_set)
-        return plugin_set, {} if loaded else read_code(store)
+        if plugin_set is None or self._has_loaded(plugin_set):
+            return plugin_set, {}
+        return plugin_set, read_code(store)
 
     def _has_loaded(self, plugin_set: PluginSet) -> bool:
-        # An empty set needs a table too, which the placeholder of a starting worker does not provide.
+        """Whether the `current` table is that of this set, whose revision and other records may differ."""
+        if self.current is self._placeholder:
+            return False  # even an empty set needs an assembled table
         loaded = self.current.plugin_set
-        is_same = (plugin_set.plugins, plugin_set.legacy) == (loaded.plugins, loaded.legacy)
-        return self.current is not self._placeholder and is_same
+        return plugin_set.plugins == loaded.plugins and plugin_set.legacy == loaded.legacy
 
     def load_from(self, store: Store, *, last_resort: bool = False) -> None:
         """Load the stored plugin set, or set `problem` and raise PluginLoadError.
@@ -189,7 +207,7 @@ class VersionManager:
         self._last_image = self._plugin_set_image(store)
         plugin_set, code = self.stored_plugin_set(store)
         if plugin_set is not None and plugin_set == self._unloadable:
-            return
+            return  # an earlier call has loaded the repaired folders, which are not stored yet
         if plugin_set == self.current.plugin_set and not self.problem:
             return  # without the lock, so that a promotion does not wait for the import of a new version
         try:
@@ -198,10 +216,12 @@ class VersionManager:
             if plugin_set is None or not last_resort:
                 raise
             self._repaired_code = read_code(store)
-            self.load(self._repaired(plugin_set, self._repaired_code, store), self._repaired_code)
+            repaired = self._read_repaired(plugin_set, self._repaired_code, store)
+            self.load(repaired, self._repaired_code)
             self._unloadable = plugin_set
 
-    def _repaired(self, plugin_set: PluginSet, code: dict[str, bytes], store: Store) -> PluginSet:
+    def _read_repaired(self, plugin_set: PluginSet, code: dict[str, bytes], store: Store) -> PluginSet:
+        """Return the set with what the plugins' folders contain now, and add that to `code`."""
         folders = {plugin.name: Path(plugin.chosen.folder) for plugin in plugin_set.plugins}
         old = Declarations.unpack(plugin_set.declarations)
         with self._lock:
@@ -237,39 +257,50 @@ class VersionManager:
                 return
             self._requested = plugin_set
             try:
-                if plugin_set is None:
-                    if self.problem or self.current.plugin_set != self._configured_set:
-                        self.current = self._load_configured()
-                elif not self._has_loaded(plugin_set):
-                    self.current = self._loader.load(plugin_set, code)
-                    self._loader.drop_unused(plugin_set.digests | self._planned_digests)
-                else:
-                    self.current = replace(self.current, plugin_set=plugin_set)
-                    self.current.table.kinds.once_sensitive = plugin_set.once_sensitive
+                self._make_current(plugin_set, code)
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise
             self.problem = ""
 
+    def _make_current(self, plugin_set: PluginSet | None, code: Mapping[str, bytes]) -> None:
+        if plugin_set is None:
+            if self.problem or self.current.plugin_set != self._configured_set:
+                self.current = self._load_configured()
+        elif self._has_loaded(plugin_set):
+            # For example, a backup has loaded cluster.toml, and the first primary stores the same plugins.
+            self.current = replace(self.current, plugin_set=plugin_set)
+            self.current.table.kinds.once_sensitive = plugin_set.once_sensitive
+        else:
+            self.current = self._loader.load(plugin_set, code)
+            self._loader.drop_unused(plugin_set.digests | self._planned_digests)
+
     def store_plugin_set(self, store: Store, objects: SystemObjects) -> None:
         """Store the loaded plugins in this turn, if the group's plugin set is missing, unloadable or old."""
         stored = read_plugin_set(store, self._first_partition(store))
-        if stored is not None and stored == self._unloadable:
-            self._write_plugin_set(self.current, self._repaired_code, store, objects)
-        elif stored is not None and stored.legacy is None:
-            # Now, because finishing the upgrade or changing a plugin removes the evidence.
-            self.current = self.current.with_legacy_recorded()
-            oid = plugin_set_oid(self._first_partition(store))
-            objects.write(
-                oid, PLUGIN_SET_KIND, replace(stored, legacy=self.current.plugin_set.legacy).fields()
-            )
-            self._last_image = self._plugin_set_image(store)
         if stored is None:
-            # Objects without a plugin set were stored by versions of which nothing is known.
-            declarations = b"" if store.counts() else declarations_of(self.current.table).packed()
-            plugin_set = PluginSet(1, self.current.plugin_set.plugins, declarations=declarations)
-            first = replace(self.current, plugin_set=plugin_set)
-            self._write_plugin_set(first, self._configured_code, store, objects)
+            self._store_first_set(store, objects)
+        elif stored == self._unloadable:
+            self._write_plugin_set(self.current, self._repaired_code, store, objects)
+        elif stored.legacy is None:
+            self._store_legacy_versions(stored, store, objects)
+
+    def _store_first_set(self, store: Store, objects: SystemObjects) -> None:
+        # If objects exist already, unknown versions have stored them, and these declarations may not apply.
+        declarations = b"" if store.counts() else declarations_of(self.current.table).packed()
+        plugin_set = PluginSet(revision=1, plugins=self.current.plugin_set.plugins, declarations=declarations)
+        first = replace(self.current, plugin_set=plugin_set)
+        self._write_plugin_set(first, self._configured_code, store, objects)
+
+    def _store_legacy_versions(self, stored: PluginSet, store: Store, objects: SystemObjects) -> None:
+        """Record which versions a release before 0.6.0 has stored; see `partition.declared.legacy`.
+
+        The loader has inferred that from evidence which the end of the upgrade or a reload removes.
+        """
+        self.current = self.current.with_legacy_recorded()
+        completed = replace(stored, legacy=self.current.plugin_set.legacy)
+        objects.write(plugin_set_oid(self._first_partition(store)), PLUGIN_SET_KIND, completed.fields())
+        self._last_image = self._plugin_set_image(store)
 
     def _write_plugin_set(
         self, loaded: LoadedPlugins, code: Mapping[str, bytes], store: Store, objects: SystemObjects
@@ -288,14 +319,19 @@ class VersionManager:
 
     def plan_input(self, store: Store, *, with_objects: bool = True) -> PlanInput:
         """Collect what `plan` needs from the store."""
-        stored_set = read_plugin_set(store, self._first_partition(store))
+        plugin_set = read_plugin_set(store, self._first_partition(store))
+        remembered: FixedOptions = {}
+        if plugin_set is None:  # a new group still runs the plugins of cluster.toml
+            plugin_set = self.current.plugin_set
+            code = dict(self._configured_code)
+        else:
+            code = read_code(store)
+            remembered = plugin_set.fixed
         return PlanInput(
-            stored_set or self.current.plugin_set,
-            read_code(store) if stored_set else dict(self._configured_code),
-            stored_data(
-                store, self.current.table, remembered=stored_set.fixed if stored_set else {}, now=time.time()
-            ),
-            store.snapshot() if with_objects else ImageSnapshot(),
+            plugin_set=plugin_set,
+            code=code,
+            stored=stored_data(store, self.current.table, remembered=remembered, now=time.time()),
+            snapshot=store.snapshot() if with_objects else ImageSnapshot(),
         )
 
     def plan(
@@ -311,26 +347,21 @@ class VersionManager:
         `read` yields the values to test. Raises PluginLoadError if the change is refused. Blocks: call it in
         a thread.
         """
-        plan, running = self.untested_plan(change, group.plugin_set, group.code), self.current
-        old = declarations_of(running.table).with_history(Declarations.unpack(group.plugin_set.declarations))
-        plan = replace(plan, old=old)
-        can_revert = change.action == "reload"
-        while True:
+        plan = self.untested_plan(change, group.plugin_set, group.code)
+        running = self.current
+        history = Declarations.unpack(group.plugin_set.declarations)
+        plan = replace(plan, old=declarations_of(running.table).with_history(history))
+
+        def test(plan: PlannedChange, *, can_revert: bool) -> PlannedChange | None:
             with self._lock:
                 copies = self._loader.staged(plan.plugin_set, plan.code)
                 request = self._load_request(plan, copies, group.stored, spare)
-            request = replace(request, can_revert=can_revert, is_rollback=plan.is_rollback)
             with dry_run.separate_process() as exchange:
                 run = dry_run.DryRun(exchange, copies)
-                if (loaded := run.load(request)) is None:
-                    plan, can_revert = replace(plan, plugin_set=plan.plugin_set.reverting(plan.name)), False
-                    continue
-                needed, feature = loaded.features.get(plan.name, (0, ""))
-                if level() < needed:
-                    raise PluginLoadError(
-                        f"{feature}, which the previous release cannot do; "
-                        "run `cs-cluster upgrade --finish` first"
-                    )
+                loaded = run.load(replace(request, can_revert=can_revert))
+                if loaded is None:
+                    return None
+                loaded.require_level(plan.name, level())
                 result = run.scan(read(loaded.scope))
             warnings = [
                 *(with_source_paths(text, copies) for text in loaded.warnings),
@@ -340,6 +371,15 @@ class VersionManager:
             ]
             return plan.checked(loaded, replace(result, warnings=warnings), running.table, group)
 
+        tested = test(plan, can_revert=change.action == "reload")
+        if tested is None:
+            # The operator reloads older code, such as schema 1 over schema 2. As in a rollback, the running
+            # version has to stay as a source of migrations.
+            plan = replace(plan, plugin_set=plan.plugin_set.with_source(plan.name))
+            tested = test(plan, can_revert=False)
+        assert tested is not None
+        return tested
+
     def _load_request(
         self,
         plan: PlannedChange,
@@ -347,66 +387,37 @@ class VersionManager:
         stored: StoredData,
         spare: int | None,
     ) -> Load:
+        """Tell the separate process what to load. Call it with the lock."""
         check_needs(copy.manifest for copy, _ in copies)
         loader = self._loader
+        earlier_sources = loader.staged_earlier_sources(plan.plugin_set, plan.code)
+        stored_digests = plan.before.digests
+        budget = None
+        if spare is not None:
+            budget = MemoryBudget(spare, [*loader.libraries], loader.imported_folders())
         return Load(
             plugins=[str(copy.manifest.folder) for copy, _ in copies],
             newer=[str(newer.manifest.folder) for _, newer in copies if newer is not None],
-            earlier_sources=[
-                str(each.manifest.folder)
-                for each in loader.staged_earlier_sources(plan.plugin_set, plan.code)
-            ],
+            earlier_sources=[str(copy.manifest.folder) for copy in earlier_sources],
             stored=stored,
             old=plan.old,
             changed=plan.name,
             needs_login=loader.needs_login,
-            running=[
-                each.name for each in plan.plugin_set.plugins if each.chosen.digest in plan.before.digests
-            ],
+            running=[each.name for each in plan.plugin_set.plugins if each.chosen.digest in stored_digests],
             legacy=plan.plugin_set.legacy_names,
-            budget=None
-            if spare is None
-            else MemoryBudget(spare, [*loader.libraries], loader.imported_folders()),
+            budget=budget,
+            is_rollback=plan.is_rollback,
         )
 
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
         """Compute a change without running its code, or raise PluginLoadError. Call it in a thread."""
-        if change.revision is not None and change.revision > before.revision:
-            raise Retryable(f"this replica has not applied the last plugin change yet: {TRY_AGAIN}")
-        if change.revision is not None and change.revision != before.revision:
-            raise PluginLoadError(
-                f"the plugins were changed by another command (revision {before.revision}, expected "
-                f"{change.revision}); check `cs-cluster plugin list` and try again"
-            )
+        change.require_revision(before.revision)
         with self._lock:  # otherwise `load` could delete the new copy before its digest is recorded
-            name, after = self._apply(change, before, code)
+            name, after = change.applied_to(before, code, self._loader)
             sensitive = self.current.table.kinds.sensitive_fields()
             after = replace(after, once_sensitive=before.once_sensitive | sensitive)
             self._planned_digests = frozenset(after.digests)
         return PlannedChange(before, after, code, name, is_rollback=change.action == "rollback")
-
-    def _apply(
-        self, change: PluginChange, before: PluginSet, code: dict[str, bytes]
-    ) -> tuple[str, PluginSet]:
-        """Return the name of the changed plugin and the new plugin set. New code is added to `code`."""
-        if change.action == "detach":
-            return change.name, before.detached(change.name)
-        if change.action == "rollback":
-            return change.name, before.rolled_back(change.name)
-        if not change.code:
-            return change.name, before.reverting(change.name)
-        copy = self._loader.stage(change.code, change.folder)
-        manifest = copy.manifest
-        code[copy.digest] = change.code
-        version = Version(manifest.version, copy.digest, change.folder)
-        if change.action == "attach":
-            timeout_ms = change.timeout_ms or DEFAULT_HANDLER_TIMEOUT_MS
-            return manifest.name, before.attached(manifest.name, version, timeout_ms)
-        if change.action == "announce":
-            return manifest.name, before.reverting(manifest.name, version)
-        if manifest.name != change.name:
-            raise PluginLoadError(f"{change.folder} contains plugin {manifest.name}, not {change.name}")
-        return change.name, before.reloaded(change.name, version, change.timeout_ms)
 
     def prepare(self, plan: PlannedChange) -> LoadedPlugins:
         """Load the new plugins alongside the running ones, or raise PluginLoadError. Call it in a thread."""
@@ -424,7 +435,7 @@ class VersionManager:
         result = PluginChanged(
             **asdict(plan.describe()),
             way_back=missing_migration(self.current.table, new.table, plan.name),
-            paths=[" ".join(place) for place, route in routes if route.run.plugin == plan.name],
+            paths=[f"{method} {path}" for (method, path), route in routes if route.run.plugin == plan.name],
         )
         self._write_plugin_set(new, plan.code, store, objects)
         self.problem = ""
@@ -469,9 +480,11 @@ class VersionManager:
 
     def describe_plugins(self) -> list[dict[str, Any]]:
         """The rows of `cs-cluster plugin list`. If the plugins cannot be loaded, `state` says why."""
-        requested = self._requested if self.problem and self._requested is not None else None
-        plugin_set = requested or self.current.plugin_set
-        state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else ATTACHED
+        plugin_set = self.current.plugin_set
+        state: str = ATTACHED
+        if self.problem:
+            plugin_set = self._requested or plugin_set
+            state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS]
         libraries = self._loader.library_versions.describe
         return [_describe(plugin, state) | libraries(plugin.chosen.digest) for plugin in plugin_set.plugins]
 
