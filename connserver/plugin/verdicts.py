@@ -31,7 +31,7 @@ def require_consent(check: Callable[..., Any], result: object, ctx: Context, rul
     raise_evident_refusal(check, result)
     value = result.value if isinstance(result, Result) else result
     if value is None or _is_boolean(value):
-        return
+        return  # False has been refused above
     problem = f"{_name_of(check)} returned a value of type {type(value).__name__}"
     if Rule.STRICT_CHECKS in rules:
         if not value:
@@ -51,8 +51,10 @@ def raise_evident_refusal(check: Callable[..., Any], result: object) -> None:
     raise_returned_error(result)
     value = result.value if isinstance(result, Result) else result
     is_predicate = _is_predicate(check)
-    if _says_no(value) or (is_predicate and not value):
+    if _says_no(value):
         raise _not_allowed()
+    if is_predicate and not value:
+        raise _not_allowed()  # a `-> bool` function that ends without `return` has not allowed anything
     if isinstance(value, Reply):
         problem = f"{_name_of(check)} returned a Reply, but it decides at once and cannot wait for one"
         raise TypeError(AdvisesAsking(f"{problem}; decide from the user's own objects"))
@@ -84,6 +86,7 @@ def raise_returned_error(result: object) -> None:
 
 
 def _says_no(value: object) -> bool:
+    """Whether a result is a usual way to refuse, such as `(False, "banned")` or `{"error": "banned"}`."""
     match value:
         case [False, *_] | [*_, BaseException()]:
             return True
@@ -109,9 +112,10 @@ def _is_predicate(check: Callable[..., Any]) -> bool:
 
     A game's decorator inherits the annotation, but may turn False into `Refused` and True into None.
     """
-    return getattr(check, "__annotations__", {}).get("return") in (bool, "bool") and not hasattr(
-        inspect.unwrap(check, stop=_belongs_to_game), "__wrapped__"
-    )
+    if getattr(check, "__annotations__", {}).get("return") not in (bool, "bool"):
+        return False
+    game_function = inspect.unwrap(check, stop=_belongs_to_game)
+    return not hasattr(game_function, "__wrapped__")
 
 
 def _belongs_to_game(function: Callable[..., Any]) -> bool:

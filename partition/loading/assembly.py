@@ -77,17 +77,20 @@ def assemble(
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
-    `newer` are the versions that ran before a rollback. Only their migrations are used, backwards: values may
-    still be stored in a form that the older version does not know. `running` names the plugins that the
-    cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
-    also refuses certain faults about which a cluster only warns. `legacy` names the plugins that keep the
-    conversions of releases before 0.6.0. `earlier_sources` are like `newer`, which takes precedence.
+    * `newer`: the versions that ran before a rollback. Only their migrations are used, backwards, because
+      values may still be stored in a form that the older version does not know.
+    * `earlier_sources`: more such versions, oldest first. A later one takes precedence.
+    * `running`: the plugins that the cluster already runs. They are not refused for mistakes that earlier
+      releases did not detect.
+    * `is_test`: also refuse certain faults about which a cluster only warns.
+    * `legacy`: the plugins that keep the conversions of releases before 0.6.0.
     """
-    listed, earlier_sources = list(plugins), [*earlier_sources, *newer]
+    listed = list(plugins)
+    migration_sources = [*earlier_sources, *newer]
     with held_warnings() as warnings:
-        table = _build(listed, reversed(earlier_sources), running, is_test, legacy)
+        table = _build(listed, reversed(migration_sources), running, is_test, legacy)
     for plugin in listed:
-        apply_type_migrations(plugin, earlier_sources, table)
+        apply_type_migrations(plugin, migration_sources, table)
     for source, reason in warnings:
         table.warnings.append(f"{source.file}:{source.line}: {reason}")
         plugin = next((each for each in listed if source.file.startswith(f"{each.folder}/")), listed[0])
@@ -218,7 +221,8 @@ class _Callbacks:
                 )
 
     def _add_background(self, declared: BackgroundDeclaration) -> None:
-        name, plugin = declared.name, self._plugin
+        name = declared.name
+        plugin = self._plugin
         if other := self._table.backgrounds.get(name):
             source = source_of(other.function)
             declared.source.refuse(
@@ -280,9 +284,8 @@ class _Callbacks:
     def _hook(self, declared: HookDeclaration, what: str, *parameters: str) -> Method:
         """A callback on the user object that has no other parameters than these."""
         method = self._method(declared.name, declared.function, declared.source, internal=False)
-        if method.signature.rest or any(
-            parameter.name not in parameters for parameter in method.signature.parameters
-        ):
+        has_others = any(parameter.name not in parameters for parameter in method.signature.parameters)
+        if has_others or method.signature.rest:
             expected = ", ".join(["ctx", "me", *parameters])
             declared.source.refuse(
                 f"{declared.name}: a {what} callback must have the parameters ({expected}) only"
@@ -311,7 +314,8 @@ class _Callbacks:
         signature = read_signature(
             declared.function, declared.name, declared.source, me=False, internal=internal
         )
-        if not (signature.takes("user") or (signature.borrows and declared in self._plugin.deletions)):
+        takes_deleted_user = bool(signature.borrows) and declared in self._plugin.deletions
+        if not signature.takes("user") and not takes_deleted_user:
             declared.source.refuse(
                 f"{declared.name}: missing parameter `user`; {what} receives the user's name in it"
             )
@@ -329,9 +333,8 @@ class _Callbacks:
     ) -> Method:
         signature = read_signature(function, name, source, me=True, internal=internal)
         cls = signature.me
-        if cls is not None and not any(
-            issubclass(kind, cls) for kind in (*self._table.kinds.by_class, Object)
-        ):
+        known_classes = (*self._table.kinds.by_class, Object)
+        if cls is not None and not any(issubclass(known, cls) for known in known_classes):
             source.refuse(
                 f"{name}: `me` is annotated with {cls.__name__}, which is not a declared kind: put "
                 "@plugin.kind(…) before the class"
@@ -387,7 +390,9 @@ def _kinds_of_every(
     declared: PeriodicDeclaration, me: type[Object] | None, plugin: Plugin, table: PluginTable
 ) -> tuple[Kind, ...]:
     """The kinds in whose partitions, or with `me` on whose objects, a callback runs periodically."""
-    cls = declared.kind or (me if me is not Object else None)
+    cls = declared.kind
+    if cls is None and me is not Object:
+        cls = me
     if cls is not None:
         if cls not in table.kinds.by_class:
             declared.source.refuse(

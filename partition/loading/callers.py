@@ -42,7 +42,8 @@ def reserve_callers(table: PluginTable) -> None:
         force_setattr(handler.signature, "leading", handler.signature.leading | {CALLER})
         if not handler.signature.takes(CALLER):
             continue
-        if handler not in methods or handler.fast:
+        is_login_or_join = handler not in methods
+        if is_login_or_join or handler.fast:
             handler.source.refuse(
                 f"{handler.name}: logins, joins and fast methods cannot borrow `{CALLER}`; use ctx.user, or "
                 "give an argument that clients send another name"
@@ -72,6 +73,7 @@ def _supply_caller(method: Method, table: PluginTable) -> None:
 
 
 def _who_calls(method: Method, cls: type[Object], table: PluginTable) -> Supplied:
+    """Return what fills a `caller` of this class: the user, or else the avatar whose method it is."""
     if issubclass(table.kind_of_user().cls, cls):
         return "user"
     world = table.worlds.get(method.room)

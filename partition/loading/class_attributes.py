@@ -34,14 +34,16 @@ def check_attribute(
     """Refuse or warn about an attribute without an annotation, which `owner` gives to a kind."""
     if name.isupper() or name.endswith("__") or _is_ours(owner) or not _is_mutable(value):
         return
+    if name in ("_abc_impl", "_visible_fields"):
+        return  # `abc` and worlds put these into the game's classes
     is_private = name.startswith("_")
     # Private attributes, and those of base classes that are no objects, are often lookup tables.
-    is_table = isinstance(value, _CONTAINERS) and value and (is_private or not issubclass(owner, Object))
-    if name in ("_abc_impl", "_visible_fields") or (is_table and not _is_changed(kind.cls, name, _MUTATORS)):
+    has_items = isinstance(value, _CONTAINERS) and bool(value)
+    is_table = has_items and (is_private or not issubclass(owner, Object))
+    if is_table and not _is_changed(kind.cls, name, _MUTATORS):
         return
     if isinstance(value, _CONTAINERS) and not is_private:
-        default = "..." if value else "{}" if isinstance(value, dict) else "[]"
-        default = "set()" if value == set() else default
+        default = _suggested_default(value)
         is_refused = not (is_running or is_table)
         problem = (
             f"kind {kind.name}, field {name!r}: its type is missing; write {name}: {type_of_default(value)} "
@@ -59,6 +61,14 @@ def check_attribute(
     if is_refused:
         source.refuse(problem)
     source.warn(problem)
+
+
+def _suggested_default(container: object) -> str:
+    if container:
+        return "..."
+    if isinstance(container, dict):
+        return "{}"
+    return "set()" if isinstance(container, set) else "[]"
 
 
 def _is_ours(cls: type) -> bool:
@@ -80,7 +90,9 @@ def _is_changed(cls: type, name: str, mutators: Container[str] = ()) -> bool:
     """Whether a class assigns to a part of `self.NAME`, or calls one of these methods on it."""
     for base in cls.__mro__:
         syntax = None if _is_ours(base) else class_syntax(base)
-        for node in ast.walk(syntax[1]) if syntax else ():
+        if syntax is None:
+            continue
+        for node in ast.walk(syntax[1]):
             if isinstance(node, ast.Attribute | ast.Subscript):
                 is_change = not isinstance(node.ctx, ast.Load) or getattr(node, "attr", "") in mutators
                 if is_change and f"{ast.unparse(node.value)}.".startswith((f"self.{name}.", f"self.{name}[")):

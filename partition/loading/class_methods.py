@@ -149,7 +149,8 @@ class ClassMethods:
         return attribute in (*HOOKS, "on_start") and hasattr(base, attribute)
 
     def _is_candidate(self, attribute: str, function: Callable[..., Any]) -> bool:
-        if self._is_new(attribute):
+        """Whether a function is meant to take `(self, ctx, …)`, whatever its other parameters are."""
+        if self._needs_level_10(attribute):
             if is_server_code(function):
                 return False  # built-in parts declare theirs, because a stored name can never change
         elif self._base is RoomObject:
@@ -157,9 +158,10 @@ class ClassMethods:
             return vars(self._owners(attribute)[0])[attribute] is function
         return list(parameters_of(function))[1:2] == ["ctx"]
 
-    def _is_new(self, attribute: str) -> bool:
-        """Whether release 0.7.0 cannot call a method. Such a one must not displace any that it can call."""
+    def _needs_level_10(self, attribute: str) -> bool:
+        """Whether release 0.7.0 cannot call a method. It then must not displace any that it can call."""
         if self._base is RoomObject:
+            # That release ignores the mixins that follow RoomObject, as in `class Duel(RoomObject, Clocks)`.
             order = self._cls.__mro__
             return order.index(self._owners(attribute)[0]) >= order.index(RoomObject)
         return self._base is Object
@@ -173,17 +175,19 @@ class ClassMethods:
             payment=isinstance(declared, ClientOptions) and declared.payment,
             signature=replace(method.signature, me=self._class_of_targets(attribute)),
             create=self._base is Instance and attribute in CREATING,
-            level=FeatureLevel.RESTORES if self._is_new(attribute) else 0,
+            level=FeatureLevel.RESTORES if self._needs_level_10(attribute) else 0,
         )
 
     def _class_of_targets(self, attribute: str) -> type[Object]:
         """Return the class whose objects can run a method, which includes other kinds that inherit it."""
         owners = self._owners(attribute)
         if self._base is RoomObject:
-            return owners[0] if issubclass(owners[0], RoomObject) else self._cls
-        if self._base is Object or issubclass(owners[-1], Object):
-            return owners[-1]
-        return self._base
+            nearest = owners[0]  # a room's handler runs exactly this function, and no override
+            return nearest if issubclass(nearest, RoomObject) else self._cls
+        topmost = owners[-1]
+        if self._base is Object or issubclass(topmost, Object):
+            return topmost
+        return self._base  # it comes from a plain mixin
 
     def _register(self, attribute: str, method: Method) -> None:
         table = self._table
@@ -200,9 +204,11 @@ class ClassMethods:
             del functions[1:]  # it cannot stand for the functions that it overrides
         for function in filter(inspect.isfunction, functions):
             known = table.by_function.setdefault(function, method)
+            if not known.level:
+                continue  # release 0.7.0 stores this function under that name too
             # An earlier kind may override it, with optional parameters that this one lacks.
             is_closer = method.unbound is function and known.unbound is not function
-            if known.level and (is_closer or not method.level):
+            if is_closer or not method.level:
                 table.by_function[function] = method
 
     def _is_taken(self, method: Method) -> bool:

@@ -22,7 +22,8 @@ IN_GATE: Final = Remedy(
 
 def gate_method(declared: HookDeclaration, plugin: Plugin) -> Method:
     """Return a gate whose function takes the context, the name of the method and the kind of room."""
-    name, source = declared.name, declared.source
+    name = declared.name
+    source = declared.source
     parameters = list(parameters_of(declared.function))[1:]
     if parameters not in ([], ["method"], ["method", "room"]):
         source.refuse(
@@ -34,8 +35,10 @@ def gate_method(declared: HookDeclaration, plugin: Plugin) -> Method:
     read_only = f"the gate {name} must not change or send anything; do that in @plugin.on_join or a method"
 
     def run(context: RunContext, method: str, room: str) -> None:
-        arguments = dict.fromkeys(parameters, method)
-        if "room" in arguments:
+        arguments = {}
+        if "method" in parameters:
+            arguments["method"] = method
+        if "room" in parameters:
             arguments["room"] = room
         try:
             check(context, **arguments)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from connserver.errors import ClientError
 from connserver.plugin.context import Context
@@ -31,7 +32,8 @@ LOG_INTERVAL_S: Final = 10.0
 
 def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> None:
     """Add a callback for HTTP requests; PluginLoadError if it does not fit."""
-    name, source = declared.name, declared.source
+    name = declared.name
+    source = declared.source
     other = table.http_routes.get((declared.method, declared.path))
     if other is not None:
         source.refuse(
@@ -39,7 +41,27 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
             f"{other.run.plugin}; choose another path"
         )
     signature = read_http_signature(declared.function, name, source)
-    cls = signature.me
+    _check_target(declared, signature.me, table)
+    method = partial(Method, name=name, plugin=plugin.name, version=plugin.version, source=source)
+    no_arguments = Signature(name, None, (), False, False, frozenset())
+    table.http_routes[declared.method, declared.path] = HttpRoute(
+        run=method(
+            function=declared.function,
+            signature=signature,
+            create=declared.create,
+            payment=declared.key is not None,
+        ),
+        choose=method(function=_selector(declared), signature=no_arguments),
+        runs_on_user=signature.me is not None and declared.on is None,
+        key_scope=declared.key_scope or f"{declared.method} {declared.path}",
+        declares_scope=bool(declared.key_scope),
+    )
+
+
+def _check_target(declared: HttpDeclaration, cls: type[Object] | None, table: PluginTable) -> None:
+    """Check `on` and `create` against the class of `me`, which is None if the handler has no `me`."""
+    name = declared.name
+    source = declared.source
     if cls is None and (declared.on is not None or declared.create):
         source.refuse(f"{name}: `on` and `create` apply to `me`; add this parameter: (ctx, me, request)")
     if declared.on == "":
@@ -55,27 +77,6 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
         require_defaults(kind, source, f"{name} creates objects of kind {kind.name}")
     if cls not in (None, Object) and not any(issubclass(kind, cls) for kind in table.kinds.by_class):
         source.refuse(f"{name}: `me` is annotated with {cls.__name__}: put @plugin.kind(…) before the class")
-
-    def method(function: Callable[..., Any], signature: Signature, *, create: bool = False) -> Method:
-        return Method(
-            name=name,
-            plugin=plugin.name,
-            version=plugin.version,
-            function=function,
-            source=source,
-            signature=signature,
-            create=create,
-            payment=function is declared.function and declared.key is not None,
-        )
-
-    nothing = Signature(name, None, (), False, False, frozenset())
-    table.http_routes[declared.method, declared.path] = HttpRoute(
-        run=method(declared.function, signature, create=declared.create),
-        choose=method(_selector(declared), nothing),
-        runs_on_user=cls is not None and declared.on is None,
-        key_scope=declared.key_scope or f"{declared.method} {declared.path}",
-        declares_scope=bool(declared.key_scope),
-    )
 
 
 def _selector(declared: HttpDeclaration) -> Callable[[Context, TrackedRequest], dict[str, str]]:

@@ -35,8 +35,11 @@ def marked_default(declared: KindDeclaration, plugin: Plugin, name: str, annotat
     assigned = assignments(cls, name)
     default = assigned[0][1] if assigned else NO_DEFAULT
     marked = [(base, value) for base, value in assigned if isinstance(value, MARKERS)]
-    if not marked or default is NO_DEFAULT or isinstance(default, MARKERS) or _is_visible(cls, name):
+    if not marked or default is NO_DEFAULT:
         return default
+    if isinstance(default, MARKERS) or _is_visible(cls, name):
+        return default  # it has a marker of its own
+    # A base class has `gold: int = shared(0)`, for example, and this one only `gold = 5`.
     base, marker = marked[0]
     word = next(each.__name__.lower() for each in MARKERS if isinstance(marker, each))
     sources = (source_of_attribute(owner, name) for owner, value in assigned if value is default)

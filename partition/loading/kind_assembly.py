@@ -113,18 +113,24 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
 
 
 def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
-    """Add the migrations down of a newer version; those of the attached version take precedence."""
+    """Add the migrations down of a migration source. What a kind has already takes precedence."""
     for declared in newer.kinds:
-        kind, _ = kinds.get(newer.renamed_kinds.stored(declared.name), (None, None))
-        if kind is None or kind.plugin != newer.name:
+        stored_name = newer.renamed_kinds.stored(declared.name)
+        if stored_name not in kinds:
+            continue
+        kind, _ = kinds[stored_name]
+        if kind.plugin != newer.name:
             continue
         up = _migrations(newer, declared, down=False)
         down = _migrations(newer, declared, down=True)
         identities = {to: identity_of(step) for to, step in up.items()}
-        kind.identities = {**{to: identities[to] for to in up if to > kind.schema}, **kind.identities}
+        higher = {to: identity for to, identity in identities.items() if to > kind.schema}
+        kind.identities = {**higher, **kind.identities}
         for to, identity in identities.items():
-            # A later version has used this number again, and its values may have another unit.
-            if kind.identities.get(to, identity).fingerprint != identity.fingerprint:
+            # This version's schema 2 counted cents and was rolled back, and a later schema 2 counts
+            # thousandths. This way down would misread the later values.
+            is_number_reused = kind.identities.get(to, identity).fingerprint != identity.fingerprint
+            if is_number_reused:
                 del up[to]
                 down.pop(to - 1, None)
         kind.down = {**down, **kind.down}
@@ -227,15 +233,15 @@ def type_of_default(default: Any) -> str:
     """An annotation that this default suggests, for an error message."""
     if isinstance(default, dict):
         return "dict[str, ...]"
-    if isinstance(default, (list, set, deque)):
-        return "set[...]" if isinstance(default, set) else "list[...]"
-    return (
-        "bytes"
-        if isinstance(default, bytearray)
-        else "... | None"
-        if default is None
-        else type(default).__name__
-    )
+    if isinstance(default, set):
+        return "set[...]"
+    if isinstance(default, list | deque):
+        return "list[...]"
+    if isinstance(default, bytearray):
+        return "bytes"
+    if default is None:
+        return "... | None"
+    return type(default).__name__
 
 
 def _default(cls: type[Object], name: str) -> Any:

@@ -27,7 +27,10 @@ def apply_type_migrations(plugin: Plugin, newer: Iterable[Plugin], table: Plugin
     for migration in plugin.type_migrations:
         forms.own[migration.name].append(migration)
     for migration in plugin.type_migrations:
-        (_check_enum if isinstance(migration.target, EnumType) else _check_record)(migration, forms)
+        if isinstance(migration.target, EnumType):
+            _check_enum(migration, forms)
+        else:
+            _check_record(migration, forms)
     for migration, converted in _undone(plugin, newer):
         forms.undone[migration.name].append((migration, converted))
     if not forms.own and not forms.undone:
@@ -56,7 +59,8 @@ def _undone(plugin: Plugin, newer: Iterable[Plugin]) -> Iterator[tuple[TypeMigra
     for source in (each for each in newer if each.name == plugin.name):
         with preferring([source.package] if source.package else []):
             undone = [(each, _converted_types(each)) for each in source.type_migrations]
-        by_lines[tuple((str(each), *types.values()) for each, types in undone)] = undone
+        lines = tuple((str(migration), *types.values()) for migration, types in undone)
+        by_lines[lines] = undone
     return chain.from_iterable(by_lines.values())
 
 
@@ -102,7 +106,7 @@ def _check_enum(migration: TypeMigration, forms: FormerForms) -> None:
 
 
 def _check_names(migration: TypeMigration, declared: dict[str, str], former: dict[str, str]) -> None:
-    """Both maps lead to current names."""
+    """Check that new names exist and old ones do not. Both maps lead to the current names of members."""
     current = former | declared
     for new in (*migration.renamed.values(), *migration.converted):
         if new not in current:
@@ -111,7 +115,11 @@ def _check_names(migration: TypeMigration, declared: dict[str, str], former: dic
                 "old name first"
             )
     for old in (*migration.renamed, *migration.dropped):
-        if old in declared and declared[old] != current.get(migration.renamed.get(old, "")):
+        if old not in declared:
+            continue
+        # An enum's member may keep its old name as an alias, or as its value: COIN = "GOLD".
+        successor = current.get(migration.renamed.get(old, ""))
+        if declared[old] != successor:
             what = "name" if old == declared[old] else "value"
             migration.source.refuse(
                 f"migrate: {migration.name} still uses {old!r}, so old and new values could not be told "

@@ -4,6 +4,9 @@ Each becomes two handlers. The *forwarder* is an ordinary client method of the u
 rate limits, guards and the reply cache apply. It chooses the object, and returns a call of the *callee*, an
 internal method that runs the game's code there.
 
+For example, a client sends `clan.donate` with `clan="clan:wolves"`. The forwarder runs on the client's user,
+and calls `game.clan.donate` on that clan, with the user as `caller`.
+
 Invariants: a forwarder changes nothing, so the callee's transaction is the whole effect of a request. Only
 the forwarder supplies `caller`, and the name with which an object is created.
 """
@@ -13,7 +16,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from msgspec.structs import asdict, replace
 
@@ -42,6 +45,9 @@ from partition.loading.room_assembly import refuse_taken
 from partition.loading.signatures import read_signature
 from partition.objects.schema.kinds import Kind
 
+_NO_WORLD: Final = ""
+"""The `Method.room` of a forwarder that runs on the user instead of an avatar."""
+
 
 class _Target(NamedTuple):
     """How a forwarder finds its object: `choose(ctx, me, fields as sent, converted arguments)`.
@@ -63,19 +69,7 @@ class _ForwarderSignature(Signature, frozen=True):
 
 def add_object_methods(plugin: Plugin, table: PluginTable, *, is_running: bool) -> None:
     """Add a plugin's methods to a table that has its worlds and its kind of users. Raises PluginLoadError."""
-    heirs: dict[tuple[type, str], list[Kind]] = {}
-    for cls in (each.cls for each in plugin.kinds if not issubclass(each.cls, RoomObject | Avatar)):
-        owners = {
-            attribute: base
-            for base in reversed(cls.__mro__)
-            for attribute, function in vars(base).items()
-            if inspect.isfunction(function)
-            and isinstance(getattr(function, DECLARED, None), ClassMethodDeclaration)
-        }
-        for attribute, owner in owners.items():
-            if getattr(cls, attribute) is not None:
-                heirs.setdefault((owner, attribute), []).append(table.kinds.of_class(cls))
-    for (owner, attribute), kinds in heirs.items():
+    for (owner, attribute), kinds in _declared_methods(plugin, table).items():
         try:
             _ObjectMethod(owner, attribute, kinds, plugin, table).add()
         except PluginLoadError as error:
@@ -83,6 +77,25 @@ def add_object_methods(plugin: Plugin, table: PluginTable, *, is_running: bool) 
                 raise
             # Early releases ignored these declarations, and an update of the server must stop no game.
             plugin.source.warn(f"nothing calls {attribute}: {error}")
+
+
+def _declared_methods(plugin: Plugin, table: PluginTable) -> dict[tuple[type, str], list[Kind]]:
+    """Return the kinds that have each `@method`, by the class that declares it and its attribute."""
+    heirs: dict[tuple[type, str], list[Kind]] = {}
+    for cls in (each.cls for each in plugin.kinds):
+        if issubclass(cls, RoomObject | Avatar):
+            continue
+        owners: dict[str, type] = {}
+        for base in reversed(cls.__mro__):  # so that the nearest declaration wins
+            for attribute, value in vars(base).items():
+                if not inspect.isfunction(value):
+                    continue
+                if isinstance(getattr(value, DECLARED, None), ClassMethodDeclaration):
+                    owners[attribute] = base
+        for attribute, owner in owners.items():
+            if getattr(cls, attribute) is not None:  # a subclass opts out with `donate = None`
+                heirs.setdefault((owner, attribute), []).append(table.kinds.of_class(cls))
+    return heirs
 
 
 class _ObjectMethod:
@@ -106,7 +119,9 @@ class _ObjectMethod:
         table = self._table
         self._check()
         public = replace(self._method, attribute="")
-        if self._cls is table.kind_of_user().cls and not (self._caller or declared.target):
+        is_of_users = self._cls is table.kind_of_user().cls
+        can_run_on_others = bool(self._caller or declared.target)
+        if is_of_users and not can_run_on_others:
             table.methods[declared.name] = public  # as with an avatar, `self` is the caller
         else:
             self._add_forwarders(public, self._callee())
@@ -119,7 +134,8 @@ class _ObjectMethod:
         return replace(method, name=name, create=create, roles=frozenset(), rate_hz=0.0, guard="")
 
     def _add_forwarders(self, public: Method, callee: Method) -> None:
-        table, target = self._table, self._target()
+        table = self._table
+        target = self._target()
         if any(other.name == callee.name for other in table.declared_internals):
             self._refuse(f"its calls are stored as {callee.name}, like an internal method's; rename one")
         parameters = {each.name: each for each in target.parameters} | self._parameters
@@ -140,62 +156,79 @@ class _ObjectMethod:
         table.declared_internals.append(callee)
 
     def _check(self) -> None:
-        declared, cls, table = self._declared, self._cls, self._table
+        declared = self._declared
+        cls = self._cls
+        table = self._table
         refuse_taken(declared.name, self._source, table)
         if table.conversions[self._method.plugin].is_legacy:
             self._refuse("the release that stored this plugin ignored it; reload edited code to enable it")
         if self._signature.rest:
             self._refuse("it cannot have **fields; declare each argument")
+        # A client can name any object of this class, including one of a kind that has opted out.
         if not issubclass(cls, Object) or len(table.kinds.names_of(cls)) > len(self._kinds):
             self._refuse(
                 f"it would run on every {cls.__name__}; declare it in a subclass of Object from which only "
                 "the kinds with this method inherit"
             )
         if declared.create:
-            is_users = cls is table.kind_of_user().cls
-            if is_users or len(self._kinds) > 1 or issubclass(cls, Entity | GameState | Instance):
+            is_of_users = cls is table.kind_of_user().cls
+            if is_of_users or len(self._kinds) > 1 or issubclass(cls, Entity | GameState | Instance):
                 self._refuse("create=True is for one kind of named objects, not users, entities or states")
             require_defaults(self._kinds[0], self._source, f"{declared.name} creates a {cls.__name__}")
 
     def _origins(self, target: _Target) -> dict[str, type[Object]]:
-        """Return the classes on which the forwarder runs: avatars by their worlds, or that of users by ""."""
-        table = self._table
-        players = {name: world.avatar.cls for name, world in table.worlds.items()} | {
-            "": table.kind_of_user().cls
+        """Decide who may call: return the class on which the forwarder runs, by world or _NO_WORLD."""
+        players: dict[str, type[Object]] = {
+            name: world.avatar.cls for name, world in self._table.worlds.items()
         }
-        if not self._caller:
+        players[_NO_WORLD] = self._table.kind_of_user().cls
+        if self._caller is None:
             self._refuse_lookalikes(players.values())
-        wanted = {target.me}
-        if self._caller:
-            wanted.add(class_of_caller(self._method, self._caller))
-        wanted.discard(Object)
-        if not wanted and issubclass(self._cls, Entity):
-            wanted = {players[table.entities[self._kinds[0].cls].declared.world.name]}
+        required = self._classes_of_caller(target)
         origins = {
-            world: cls for world, cls in players.items() if all(issubclass(cls, each) for each in wanted)
+            world: cls for world, cls in players.items() if all(issubclass(cls, each) for each in required)
         }
         if not origins:
             self._refuse(
-                f"no user or avatar is a {' and a '.join(sorted(cls.__name__ for cls in wanted))}; annotate "
-                "the caller with an avatar's class, or with that of the kind that has user=True"
+                f"no user or avatar is a {' and a '.join(sorted(cls.__name__ for cls in required))}; "
+                "annotate the caller with an avatar's class, or with that of the kind that has user=True"
             )
-        if "" in origins:
-            return {"": origins[""]}
+        if _NO_WORLD in origins:
+            return {_NO_WORLD: origins[_NO_WORLD]}  # every client has a user, so none needs an avatar
         if any(each.name == "room" for each in (*target.parameters, *self._parameters.values())):
             self._refuse("the argument `room` names the caller's world; choose another name")
         return origins
 
+    def _classes_of_caller(self, target: _Target) -> set[type[Object]]:
+        """Return all classes of which the caller must be an instance. Without any, every user may call."""
+        annotated = {target.me}  # the `me` of a `target` function is the caller too
+        if self._caller is not None:
+            annotated.add(class_of_caller(self._method, self._caller))
+        annotated.discard(Object)
+        if annotated:
+            return annotated
+        if issubclass(self._cls, Entity):
+            # By default, only the avatars of a chest's own world can open it.
+            world = self._table.entities[self._kinds[0].cls].declared.world
+            return {self._table.worlds[world.name].avatar.cls}
+        return set()
+
     def _refuse_lookalikes(self, players: Collection[type[Object]]) -> None:
-        """Refuse a parameter that its author may take for the caller."""
+        """Refuse a parameter that its author may take for the caller, as in `buy(self, ctx, me: Player)`."""
         for each in self._signature.borrows:
-            if not each.keyword and any(issubclass(cls, each.borrowed or ()) for cls in players):
+            if each.keyword:
+                continue  # with `*`, the author has confirmed that the client chooses it
+            if each.borrowed and any(issubclass(cls, each.borrowed) for cls in players):
                 self._refuse(
                     f"a client could pass any player as `{each.name}`; name it `{CALLER}` if it is the one "
                     "who calls, or else put it after `*`"
                 )
 
     def _target(self) -> _Target:
-        target, cls, table = self._declared.target, self._cls, self._table
+        """The object is what `target=FUNCTION` returns, the only state of its class, or an argument."""
+        target = self._declared.target
+        cls = self._cls
+        table = self._table
         if callable(target):
             return self._computed_target(target)
         states = [Ref[Any](state.oid) for state in table.all_states if state.kind.cls is cls]
@@ -208,15 +241,12 @@ class _ObjectMethod:
         return _Target(partial(_sent_target, target), (argument(target, Ref[cls]),))  # type: ignore[valid-type]
 
     def _computed_target(self, function: Callable[..., Any]) -> _Target:
-        label, cls = self._declared.name, self._cls
+        label = self._declared.name
+        cls = self._cls
         own = read_signature(function, f"{label}: `target`", self._source, me=True, internal=False)
         if own.borrows or own.rest or own.takes(CALLER):
             self._refuse("the parameters of `target` must be ctx, me, and arguments that borrow nothing")
-        parameters = tuple(
-            self._parameters.get(each.name)
-            or (argument(each.name, str, each.default) if each.annotation is Any else each)
-            for each in own.parameters
-        )
+        parameters = tuple(map(self._parameter_of_target, own.parameters))
         signature = replace(own, label=label, parameters=parameters)
 
         def choose(ctx: RunContext, me: Object, fields: Message, arguments: Mapping[str, Any]) -> Ref[Any]:
@@ -226,10 +256,21 @@ class _ObjectMethod:
             require_read_only(ctx, reason)
             if chosen in (None, ""):
                 raise ClientError("not_found", f"{label}: there is no such {cls.__name__}")
-            chosen = chosen.ref if isinstance(chosen, Object) else chosen
-            return chosen if isinstance(chosen, Ref) else ctx.objects.named(cls, chosen)
+            if isinstance(chosen, Object):
+                return chosen.ref
+            if isinstance(chosen, Ref):
+                return chosen
+            return ctx.objects.named(cls, chosen)
 
         return _Target(choose, parameters, own.me or Object)
+
+    def _parameter_of_target(self, own: Parameter) -> Parameter:
+        """Return how a client's argument for a `target` function is checked."""
+        if own.name in self._parameters:
+            return self._parameters[own.name]  # the method has it too
+        if own.annotation is Any:
+            return argument(own.name, str, own.default)  # a lambda cannot annotate it
+        return own
 
     def _refuse(self, reason: str) -> NoReturn:
         self._source.refuse(f"method {self._declared.name}: {reason}")
@@ -238,6 +279,7 @@ class _ObjectMethod:
 def _sent_target(
     name: str, ctx: RunContext, me: Object, fields: Message, arguments: Mapping[str, Any]
 ) -> Ref[Any]:
+    """Return the object that a client has named. Of "clan:wolves", keep the name, for `create=True`."""
     text = str(fields[name])
     return Ref(arguments[name].oid, "" if is_oid(text) else text.partition(":")[2])
 

@@ -28,7 +28,9 @@ def apply_renames(plugins: Iterable[Plugin], table: PluginTable) -> None:
 def _rename_kinds(plugin: Plugin, table: PluginTable) -> None:
     renames = plugin.renamed_kinds
     for declared in (kind for kind in plugin.kinds if kind.name in renames.former):
-        name, stored, source = declared.name, renames.stored(declared.name), renames.sources[declared.name]
+        name = declared.name
+        stored = renames.stored(declared.name)
+        source = renames.sources[declared.name]
         if issubclass(declared.cls, RoomObject | StoredChunk) or hasattr(declared.cls, "PART"):
             source.refuse(
                 f"migrate: the kind {name!r} belongs to a room, a part or a world's tiles, whose name is the "
@@ -47,8 +49,10 @@ def _rename_methods(plugin: Plugin, table: PluginTable) -> None:
         renames.add(
             {_full_name(old, plugin): _full_name(new, plugin) for old, new in renamed.items()}, source
         )
-    internals, backgrounds = dict(table.internals), dict(table.backgrounds)
+    internals = dict(table.internals)
+    backgrounds = dict(table.backgrounds)
     renames.check(internals.keys() | backgrounds.keys())
+    # After "pay" → "repay" → "settle", "pay" is `stored`. "repay" leads to it unless a new method has it.
     for name, (stored, *later) in renames.former.items():
         if method := internals.get(name):
             force_setattr(method, "name", stored)  # in place, because other entries of the table refer to it

@@ -47,9 +47,10 @@ def read_signature(
     `me`: the second parameter is the target object. `internal`: plugins call it, not clients.
     """
     hints = type_hints(function, label, source, with_bounds=True)
-    declared = _parameters(function, ("ctx", "me") if me else ("ctx",), label, source)
+    leading = ("ctx", "me") if me else ("ctx",)
+    declared = _parameters(function, leading, label, source)
     cls = _me_class(declared[1].name, hints, label, source) if me else None
-    signature = _signature(function, declared, 2 if me else 1, hints, label, source, cls, internal=internal)
+    signature = _signature(function, declared, len(leading), hints, label, source, cls, internal=internal)
     return adapt_signature(signature, function)
 
 
@@ -129,7 +130,8 @@ def _signature(
     *,
     internal: bool,
 ) -> Signature:
-    rest, parameters = False, []
+    rest = False
+    parameters = []
     takes_result = False
     for parameter in declared[leading:]:
         if parameter.kind is parameter.VAR_KEYWORD and not internal:
@@ -247,7 +249,8 @@ def _parameter(
 ) -> Parameter:
     keyword = after_result or parameter.kind is parameter.KEYWORD_ONLY
     default = MISSING if parameter.default is parameter.empty else parameter.default
-    hint, label = hints.get(parameter.name, Any), f"{label}: argument `{parameter.name}`"
+    hint = hints.get(parameter.name, Any)
+    label = f"{label}: argument `{parameter.name}`"
     if is_pydantic_field(default):
         hint = with_field(hint, default)
         default = MISSING if default.is_required() else default.get_default(call_default_factory=True)
@@ -269,11 +272,17 @@ def as_references(annotation: Any) -> tuple[type[Object] | None, Any]:
             raise TypeError("a room cannot be borrowed; make it `me`, and borrow the other objects")
         return annotation, Ref[annotation]
     is_optional = origin in (typing.Union, UnionType) and len(arguments) == 2 and NoneType in arguments
-    if not (is_optional or (origin in (list, typing.Annotated) and arguments)):
+    if is_optional:
+        wrapped = next(each for each in arguments if each is not NoneType)
+    elif origin in (list, typing.Annotated) and arguments:
+        wrapped = arguments[0]
+    else:
         return None, annotation
-    cls, inner = as_references(arguments[arguments[0] is NoneType and is_optional])
+    cls, inner = as_references(wrapped)
     if cls is None:
         return None, annotation
     if origin is list:
         return cls, GenericAlias(list, inner)
-    return cls, inner | None if is_optional else typing.Annotated[(inner, *arguments[1:])]
+    if is_optional:
+        return cls, inner | None
+    return cls, typing.Annotated[(inner, *arguments[1:])]

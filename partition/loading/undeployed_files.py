@@ -49,14 +49,9 @@ def warn_about_unimported_files(package: PluginPackage) -> None:
 
 def _problems(line: str, package: PluginPackage) -> Iterator[str]:
     folder = package.folder
-    for function, path in _PATH_ARGUMENT.findall(line) if "/" in line or "Path(" in line else ():
-        for prefix in ("plugin", f"plugins/{package.plugin_name}"):
-            inside = path.removeprefix(prefix).strip("/")
-            if (
-                f"{path}/".startswith(f"{prefix}/")
-                and (inside or function == "Path")
-                and (folder / inside).exists()
-            ):
+    if "/" in line or "Path(" in line:
+        for function, path in _PATH_ARGUMENT.findall(line):
+            if _leads_into_plugin(path, function, package):
                 yield (
                     f"{path!r} is relative to the working directory, so it is not the deployed file and can "
                     "differ between nodes; build the path from Path(__file__).parent"
@@ -64,6 +59,18 @@ def _problems(line: str, package: PluginPackage) -> Iterator[str]:
     for path in _JOINED_PATH.findall(line):
         if not is_packed(PurePath(path)) and (folder / path).is_file():
             yield f"{path!r} is not deployed, because it is hidden or outside the plugin; move or rename it"
+
+
+def _leads_into_plugin(path: str, function: str, package: PluginPackage) -> bool:
+    """Whether a string that is passed to `function` names a file of the plugin from the game's directory."""
+    for prefix in ("plugin", f"plugins/{package.plugin_name}"):
+        if not f"{path}/".startswith(f"{prefix}/"):
+            continue
+        inside = path.removeprefix(prefix).strip("/")
+        if not inside and function != "Path":
+            return False  # the mere word "plugin" need not be a path
+        return (package.folder / inside).exists()
+    return False
 
 
 def _check_import(line: str, source: SourceLine, package: PluginPackage) -> None:

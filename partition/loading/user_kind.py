@@ -25,7 +25,7 @@ def choose_user_kind(table: PluginTable, plugins: Sequence[Plugin]) -> None:
     for callback in (callback for plugin in plugins for callback in plugin.user_callbacks):
         expected = _class_of_me(callback)
         if cls is None and _can_be_user(expected, table):
-            cls = expected
+            cls = expected  # only a part's callback, such as `deliver`, names the class
         elif not issubclass(cls or Object, expected):
             source_of(callback).warn(
                 f"this function receives a user object, which is no {expected.__name__}; declare the kind "
@@ -79,21 +79,20 @@ def _declared_class(table: PluginTable, plugins: Sequence[Plugin]) -> type[Objec
 
 def _inferred_class(table: PluginTable) -> type[Object] | None:
     """Return the most specific class with which the handlers annotate `me`."""
-    chosen: tuple[type[Object], Method] | None = None
-    for cls, method in _user_handlers(table):
-        if chosen is None or issubclass(cls, chosen[0]):
-            chosen = cls, method
-        elif not issubclass(chosen[0], cls):
-            by = chosen[1]
+    handlers = list(_user_handlers(table))
+    if not handlers:
+        return None
+    cls, by = handlers[0]
+    for other_cls, other in handlers[1:]:
+        if issubclass(other_cls, cls):
+            cls, by = other_cls, other
+        elif not issubclass(cls, other_cls):
             raise PluginLoadError(
                 f"all user objects have the same kind, but {by.name} of plugin {by.plugin} annotates `me` "
-                f"with {_class_label(chosen[0], table)}, and {method.name} of plugin {method.plugin} with "
-                f"{_class_label(cls, table)}; annotate `me` as Object in one of them, or make it a "
+                f"with {_class_label(cls, table)}, and {other.name} of plugin {other.plugin} with "
+                f"{_class_label(other_cls, table)}; annotate `me` as Object in one of them, or make it a "
                 "@method of its class"
             )
-    if chosen is None:
-        return None
-    cls, by = chosen
     if cls not in table.kinds.by_class:
         by.source.refuse(
             f"{by.name}: `me` is annotated with {cls.__name__}, and several kinds could inherit from it; "

@@ -33,14 +33,14 @@ def add_watch_hooks(table: PluginTable, kinds: Mapping[str, tuple[Kind, SourceLi
     for kind, source in kinds.values():
         if issubclass(kind.cls, RoomObject | GameState | Instance):
             continue
-        is_users = kind.name == table.user_kind
-        kind.is_always_synced = is_users
+        is_user_kind = kind.name == table.user_kind
+        kind.is_always_synced = is_user_kind
         hook = _hook_of(kind, table)
         if hook is not None:
             table.watch_hooks[kind.name] = _as_method(hook, kind, table)
             for name in (kind.name, table.renamed_kinds.current(kind.name)):
-                table.watch_aliases[name] = USER if is_users else kind.name
-        elif _declares_shared(kind) and not is_users:
+                table.watch_aliases[name] = USER if is_user_kind else kind.name
+        elif _declares_shared(kind) and not is_user_kind:
             _refuse_unseen(kind, source)
 
 
@@ -51,8 +51,12 @@ def _declares_shared(kind: Kind) -> bool:
 def _hook_of(kind: Kind, table: PluginTable) -> Callable[..., Any] | None:
     """Return the hook of a kind. A released game's method of this name must not publish anything."""
     hook = getattr(kind.cls, "on_watch", None)
-    if not inspect.isfunction(hook) or hasattr(hook, DECLARED) or issubclass(kind.cls, Entity):
+    if not inspect.isfunction(hook):
         return None
+    if hasattr(hook, DECLARED):
+        return None  # it is a `@method` that happens to have this name
+    if issubclass(kind.cls, Entity):
+        return None  # clients see an entity through its world
     if not _declares_shared(kind):
         remedy = "declare the fields that watchers see with shared(…)"
     elif kind.name == table.user_kind and Rule.WATCHED_USERS not in table.rules[kind.plugin]:

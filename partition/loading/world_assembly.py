@@ -70,7 +70,8 @@ def add_worlds(plugin: Plugin, table: PluginTable, *, is_running: bool) -> None:
 
 def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:
     declared = kinds[0].declared.world
-    name, source = declared.name, declared.source
+    name = declared.name
+    source = declared.source
     declared.renamed_maps.check(declared.named_maps)
     avatar = next((kind for kind in kinds if kind.is_avatar), None)
     if avatar is None:
@@ -155,7 +156,8 @@ def _overrides(cls: type[Entity], base: type[Entity], name: str) -> bool:
 
 
 def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
-    source, label = cls.DECLARATION.source, f"entity {kind.name}"
+    source = cls.DECLARATION.source
+    label = f"entity {kind.name}"
     if base is Avatar:
         require_defaults(kind, source, f"avatar {kind.name} is created when a user joins", SERVER_FIELDS)
     for name in (*visible_fields(cls, public=True), *visible_fields(cls, public=False)):
@@ -184,9 +186,8 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
                 known = ", ".join(hook for hook in hooks if hasattr(base, hook))
                 source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
             declared = declaration_of(cls, name)
-            if declared is not None and not (
-                isinstance(declared, ClassMethodDeclaration) and base is not Projectile
-            ):
+            can_be_called = isinstance(declared, ClassMethodDeclaration) and base is not Projectile
+            if declared is not None and not can_be_called:
                 source_of(value).refuse(
                     f"{label}: nothing calls {name}: projectiles have no @method, and instead of @every "
                     "write `think`"
