@@ -65,7 +65,8 @@ def answer_of(reply: Message) -> HttpAnswer:
     del fields["status"]
     response = fields.get(RESPONSE)
     if len(fields) == 1 and isinstance(response, dict):
-        headers, status = response.get("headers"), response.get("status")
+        headers = response.get("headers")
+        status = response.get("status")
         custom_headers = headers if isinstance(headers, dict) else {}
         return _encode_answer(
             status if isinstance(status, int) else HTTPStatus.OK,
@@ -78,10 +79,12 @@ def answer_of(reply: Message) -> HttpAnswer:
 
 
 def _error_answer(fields: Message) -> HttpAnswer:
-    error, headers = str(fields.get("error", "")), dict[str, str]()
+    error = str(fields.get("error", ""))
+    headers: dict[str, str] = {}
     if error in RETRYABLE_ERRORS:
         after_ms = fields.get("retry_after_ms")
-        headers["retry-after"] = str(-(-after_ms // 1000) if isinstance(after_ms, int) else 1)
+        after_s = (after_ms + 999) // 1000 if isinstance(after_ms, int) else 1
+        headers["retry-after"] = str(after_s)
     if error == "unauthorized":
         headers["www-authenticate"] = "Bearer"
     status = STATUSES.get(error, HTTPStatus.INTERNAL_SERVER_ERROR)

@@ -58,7 +58,8 @@ class InvisibleField(Struct, frozen=True):
                 "reappears when you declare it again. If you renamed it, add "
                 f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}}); rooms and parts must keep their names'
             )
-        to, successor = self.schema + 1, self.successor or "NEW NAME"
+        to = self.schema + 1
+        successor = self.successor or "NEW NAME"
         added = f" New beside it: {', '.join(self.new_fields)}." if self.new_fields else ""
         cost = ". Until then, each write to such an object is slower" if "." in self.field else ""
         return (
@@ -75,9 +76,9 @@ def merged(fields: Iterable[InvisibleField]) -> list[InvisibleField]:
     for field in fields:
         key = field.kind, field.field
         if (other := totals.get(key)) is not None:
-            is_unknown = field.objects is None or other.objects is None
-            field = replace(
-                field, objects=None if is_unknown else (field.objects or 0) + (other.objects or 0)
-            )
+            if field.objects is None or other.objects is None:
+                field = replace(field, objects=None)
+            else:
+                field = replace(field, objects=field.objects + other.objects)
         totals[key] = field
     return list(totals.values())

@@ -55,7 +55,8 @@ def declare_renames(
     moved_back = {_sibling(path, name): path.rpartition(".")[2] for path, name in renamed.items()}
     down = DeclaredMigration(_down(renamed, backwards), moved_back, (), backwards)
     declared = [MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source)]
-    if backwards.keys() == forwards.keys():
+    has_way_back = backwards.keys() == forwards.keys()
+    if has_way_back:
         declared.append(MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source))
     return declared
 
@@ -70,6 +71,7 @@ def keeping_none(converted: Conversions) -> Conversions:
 
 
 def _unless_none(convert: Convert, value: Any) -> Any:
+    # This code is part of the stored fingerprint of a game's migration, which an edit here would change.
     return None if value is None else convert(value)
 
 
@@ -133,13 +135,17 @@ def _convert(fields: Fields, converted: Mapping[str, Convert]) -> None:
 def _convert_at(node: Any, steps: list[str], convert: Convert) -> Any:
     if not steps:
         return to_plain(convert(node))
+    step, *rest = steps
     keys: Iterable[Any] = ()
-    if isinstance(node, dict):
-        keys = list(node) if steps[0] == "*" else filter(node.__contains__, steps[:1])
-    elif isinstance(node, list) and steps[0] == "*":
-        keys = range(len(node))
+    if step == "*":
+        if isinstance(node, dict):
+            keys = list(node)
+        elif isinstance(node, list):
+            keys = range(len(node))
+    elif isinstance(node, dict) and step in node:
+        keys = [step]
     for key in keys:
-        node[key] = _convert_at(node[key], steps[1:], convert)
+        node[key] = _convert_at(node[key], rest, convert)
     return node
 
 
@@ -160,7 +166,8 @@ def _parents(fields: Fields, path: str) -> Iterator[tuple[Fields, str]]:
     nodes: list[Any] = [fields]
     for step in steps:
         if step == "*":
-            nodes = [child for node in nodes for child in (node.values() if isinstance(node, dict) else node)]
+            collections = [node.values() if isinstance(node, dict) else node for node in nodes]
+            nodes = [child for children in collections for child in children]
         else:
             nodes = [node[step] for node in nodes if isinstance(node, dict) and step in node]
         nodes = [node for node in nodes if isinstance(node, (dict, list))]

@@ -833,7 +833,8 @@ class Plugin:
         """
         policy = JobPolicy(timeout_s=timeout_s, retries=retries, backoff_s=backoff_s, park=park)
         policy.check()
-        if not durable and policy != (JobPolicy(timeout_s=timeout_s) if process else JobPolicy()):
+        policy_unless_durable = JobPolicy(timeout_s=timeout_s) if process else JobPolicy()
+        if not durable and policy != policy_unless_durable:
             caller().refuse(
                 "background: `retries`, `backoff_s` and `park` need durable=True, and `timeout_s` needs "
                 "durable=True or process=True"

@@ -12,6 +12,12 @@ from collections.abc import Collection, Mapping
 from connserver.plugin.source_lines import SourceLine
 
 
+def _maps_names(renamed: object) -> bool:
+    if not isinstance(renamed, Mapping):
+        return False
+    return all(isinstance(name, str) and name for name in (*renamed, *renamed.values()))
+
+
 class Renames:
     """The successive renames of one sort of thing, which messages call `noun`."""
 
@@ -26,15 +32,15 @@ class Renames:
 
     def add(self, renamed: Mapping[str, str], source: SourceLine) -> None:
         """Add a step from old to new names. Raises `PluginLoadError` if it is invalid."""
-        if not isinstance(renamed, Mapping) or not all(
-            isinstance(name, str) and name for pair in renamed.items() for name in pair
-        ):
+        if not _maps_names(renamed):
             source.refuse(f'migrate: write {self._noun}s={{"OLD NAME": "NEW NAME"}}, not {renamed!r:.80}')
+        # Take all old names out first, so that one step can swap two names.
         histories = [(new, [*self.former.pop(old, ()), old]) for old, new in renamed.items()]
         for new, history in histories:
             if new in self.former:
                 source.refuse(f"migrate: two {self._noun}s are renamed to {new!r}; give each its own name")
-            self.former[new], self.sources[new] = history, source
+            self.former[new] = history
+            self.sources[new] = source
 
     def stored(self, name: str) -> str:
         """Return the name under which the thing with this current name is stored."""
@@ -50,7 +56,8 @@ class Renames:
     def check(self, declared: Collection[str]) -> None:
         """Raise `PluginLoadError` unless each new name is declared, and has a stored name of its own."""
         for name, history in self.former.items():
-            source, noun = self.sources[name], self._noun
+            source = self.sources[name]
+            noun = self._noun
             if name not in declared:
                 source.refuse(
                     f"migrate: the {noun} {history[-1]!r} is renamed to {name!r}, which is not declared; "

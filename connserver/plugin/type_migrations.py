@@ -70,8 +70,10 @@ def declare_type_migration(
         source.refuse(f'migrate: to replace a member of {target.__name__}, write renamed={{"OLD": "NEW"}}')
     if isinstance(dropped, Mapping):
         fallbacks = {name: to_plain(value) for name, value in dropped.items()}
+    elif isinstance(dropped, str | int):
+        fallbacks = {dropped: NO_DEFAULT}
     else:
-        fallbacks = dict.fromkeys([dropped] if isinstance(dropped, str | int) else dropped, NO_DEFAULT)
+        fallbacks = dict.fromkeys(dropped, NO_DEFAULT)
     names = {old: new.name if isinstance(new, Enum) else new for old, new in renamed.items()}
     if both := [name for name in names if name in fallbacks]:
         source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
@@ -80,8 +82,10 @@ def declare_type_migration(
 
 def read_conversions(converted: Converted, source: SourceLine) -> Conversions:
     """Check the option `converted`, or raise `PluginLoadError`."""
+    if not isinstance(converted, Mapping):
+        source.refuse('migrate: write converted={"NAME": (FUNCTION, FUNCTION_BACK)}')
     conversions: Conversions = {}
-    for name, functions in converted.items() if isinstance(converted, Mapping) else [("NAME", None)]:
+    for name, functions in converted.items():
         match functions:
             case (forward, back) if callable(forward) and callable(back):
                 conversions[name] = forward, back

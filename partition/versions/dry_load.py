@@ -283,7 +283,8 @@ def main() -> None:
     system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)
     system.make_disposable(int(PLUGIN_CHECK_S * system.IMPORT_TIME_FACTOR) + 1)
     os.write(replies.fileno(), READY)  # starts the time limit
-    checker, decode = Checker(), msgspec.msgpack.Decoder(Request).decode
+    checker = Checker()
+    decode = msgspec.msgpack.Decoder(Request).decode
     with system.first_oom_victim():
         while frame := read_frame(requests):
             reply = checker.answer(decode(frame))

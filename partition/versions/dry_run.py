@@ -88,7 +88,8 @@ class DryRun:
 @contextmanager
 def separate_process() -> Iterator[Exchange]:
     """Run `dry_load`. Time limits begin once its interpreter has started, which no plugin can speed up."""
-    command, pipe = [sys.executable, "-P", "-m", "partition.versions.dry_load"], subprocess.PIPE
+    command = [sys.executable, "-P", "-m", "partition.versions.dry_load"]
+    pipe = subprocess.PIPE
     with ExitStack() as stack:
         try:
             stderr = stack.enter_context(TemporaryFile())

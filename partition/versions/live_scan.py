@@ -50,7 +50,8 @@ class LiveScan:
 
     def batches(self, scope: Scope) -> Iterator[list[Item]]:
         """Yield all items of the scope. Call it in a thread."""
-        items, count = self.values.all(scope), 1
+        items = self.values.all(scope)
+        count = 1
         while batch := asyncio.run_coroutine_threadsafe(self._next_batch(items, count), self._loop).result():
             started = time.monotonic()
             yield batch
@@ -58,7 +59,9 @@ class LiveScan:
             count = min(2 * count, BATCH_ITEMS) if was_quick else len(batch) // 2 + 1
 
     async def _next_batch(self, items: Iterator[Item], count: int) -> list[Item]:
-        batch, size, deadline = [], 0, time.monotonic() + SLICE_S
+        batch = []
+        size = 0
+        deadline = time.monotonic() + SLICE_S
         for item in items:
             batch.append(item)
             size += len(item.image.data or b"")
@@ -113,7 +116,8 @@ class LiveScan:
         if self._scan is None:
             return plan
         self._scan.test(items)
-        early, late = plan.result, self._scan.findings()
+        early = plan.result
+        late = self._scan.findings()
         known = {(each.text, each.noun): each for each in early.impacts}
         added = [
             _uncounted(with_names(each, [self.values.store]), known.get((each.text, each.noun)))

@@ -235,7 +235,8 @@ class PluginLoader:
         plugins = [each.plugin for each in chosen]
         newer = [self._migration_source(copy) for _, copy in copies if copy]
         earlier_sources = [*map(self._migration_source, self.staged_earlier_sources(plugin_set, code))]
-        packages, names = packages_of(plugins), [plugin.name for plugin in plugins]
+        packages = packages_of(plugins)
+        names = [plugin.name for plugin in plugins]
         try:
             with preferring(packages):
                 table = assemble(

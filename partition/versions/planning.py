@@ -117,7 +117,9 @@ class PlannedChange(Struct, frozen=True):
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
-        before, after, result = self.before.find(self.name), self.plugin_set.find(self.name), self.result
+        before = self.before.find(self.name)
+        after = self.plugin_set.find(self.name)
+        result = self.result
         return PluginPlan(
             name=self.name,
             revision=self.before.revision,

@@ -65,7 +65,8 @@ class Rehearser:
 
     def __init__(self, config: ClusterConfig, game: Path, folder: Path, probe: Probe | None = None) -> None:
         self.findings = Findings()
-        self._config, self._game = config, game
+        self._config = config
+        self._game = game
         self._probe = probe
         self._loader = PluginLoader(StagingFolder(folder), {}, blocked=self._config.local.blocked_plugin)
         self._code: dict[str, bytes] = {}
@@ -81,7 +82,8 @@ class Rehearser:
         if self._probe is not None:
             self._run_probe(self._probe, stored)
             return
-        running, old = PluginTable(), Declarations.unpack(stored.declarations)
+        running = PluginTable()
+        old = Declarations.unpack(stored.declarations)
         try:
             running = self._loader.load(stored, self._code).table
             old = declarations_of(running).with_history(old)
@@ -102,7 +104,9 @@ class Rehearser:
     def _check(
         self, group: int, snapshot: Snapshot, stored: PluginSet, running: PluginTable, old: Declarations
     ) -> None:
-        findings, loader, code = self.findings, self._loader, self._code
+        findings = self.findings
+        loader = self._loader
+        code = self._code
         configured = {read_manifest(each.path, built=False).name: each for each in self._config.plugins}
         folders = {name: each.path for name, each in configured.items() if each.in_group(group)}
         kept = stored

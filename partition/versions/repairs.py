@@ -110,7 +110,8 @@ def check_repaired(repaired: PluginSet, table: PluginTable, store: Store) -> Plu
     scan = Scan(Declarations.unpack(repaired.declarations), table, store.counts())
     with closing(GroupValues(store, PluginTable())) as values:
         scan.test(takewhile(lambda _: time.monotonic() < deadline, values.all(scan.scope)))
-    result, is_partial = scan.result(), time.monotonic() >= deadline
+    result = scan.result()
+    is_partial = time.monotonic() >= deadline
     for impact in result.impacts:
         if impact.harms:
             harm = replace(with_names(impact, [store]), is_partial=is_partial)

@@ -475,7 +475,8 @@ class VersionManager:
 
     def fixed_kinds(self, store: Store) -> list[str]:
         """The kinds that have fixed options and objects in this group."""
-        counts, kinds = store.counts(), self.current.table.kinds.by_name.values()
+        counts = store.counts()
+        kinds = self.current.table.kinds.by_name.values()
         return [kind.name for kind in kinds if kind.fixed and any(counts.get(kind.name, {}).values())]
 
     def describe_plugins(self) -> list[dict[str, Any]]:

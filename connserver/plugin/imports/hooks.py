@@ -82,10 +82,12 @@ def _import(
     __tracebackhide__ = True  # for pytest
     caller = globals if isinstance(globals, dict) else sys._getframe(1).f_globals
     loader = caller.get("__loader__")
-    if level and isinstance(loader, PackageLoader):
+    if not level:
+        resolved = _resolve(name, loader)
+    elif isinstance(loader, PackageLoader):
         resolved = _resolve(resolve_name("." * level + name, caller["__package__"]), loader)
     else:
-        resolved = None if level else _resolve(name, loader)
+        resolved = None  # a relative import outside plugins
     if resolved is None:
         return _python_import(name, globals, locals, fromlist or (), level)
     package, full_name = resolved
@@ -100,7 +102,9 @@ def _import_children(package: PluginPackage, parent: ModuleType, names: Sequence
     """Import the submodules among the names of `from parent import names`."""
     if not hasattr(parent, "__path__"):
         return
-    for name in getattr(parent, "__all__", ()) if "*" in names else names:
+    if "*" in names:
+        names = getattr(parent, "__all__", ())
+    for name in names:
         if not hasattr(parent, name):
             child = f"{parent.__name__}.{name}"
             try:

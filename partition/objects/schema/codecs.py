@@ -69,10 +69,7 @@ def codec_of(type_: Type, origin: Origin = "field") -> Codec | None:
 
 def _codec(type_: Type, origin: Origin) -> Codec:
     if not has_classes(type_):
-        if isinstance(type_, ListOf | MapOf):
-            inner, is_map = _codec(type_.item, origin), isinstance(type_, MapOf)
-            return Codec(copied, _same, dict if is_map else list, inner, _same if is_map else None)
-        return _SCALAR if isinstance(type_, Primitive | Choice) and type_ != Primitive("any") else _PLAIN
+        return _without_classes(type_, origin)
     match type_:
         case Primitive():
             return _scalar(type_.cls)
@@ -90,6 +87,16 @@ def _codec(type_: Type, origin: Origin) -> Codec:
             return _record(type_, origin)
     assert isinstance(type_, OneOf)
     return _union(type_, origin)
+
+
+def _without_classes(type_: Type, origin: Origin) -> Codec:
+    """Return the codec of a plain type inside one with classes. It only copies what is mutable."""
+    if isinstance(type_, ListOf):
+        return Codec(copied, _same, list, item=_codec(type_.item, origin))
+    if isinstance(type_, MapOf):
+        return Codec(copied, _same, dict, item=_codec(type_.item, origin), decode_key=_same)
+    is_scalar = isinstance(type_, Primitive | Choice) and type_ != Primitive("any")
+    return _SCALAR if is_scalar else _PLAIN
 
 
 def _scalar(cls: Any) -> Codec:
@@ -156,12 +163,14 @@ def _tuple(items: list[Codec], cls: Any, origin: Origin) -> Codec:
 
 
 def _map(type_: MapOf, origin: Origin) -> Codec:
-    item, cls = _codec(type_.item, origin), type_.cls
+    item = _codec(type_.item, origin)
+    cls = type_.cls
     decode_key: Convert = _same
     if type_.key == Primitive("integer") and not has_classes(type_.key):
         decode_key = int
     elif type_.key is not None:
-        read_key, key = key_reader(type_.key), _codec(type_.key, "field")
+        read_key = key_reader(type_.key)
+        key = _codec(type_.key, "field")
 
         def decode_key(text: Any, /) -> Any:
             return key.decode(read_key(text))
@@ -186,7 +195,13 @@ def _record(record: Record, origin: Origin) -> Codec:
     decoders = [(name, codec.decode) for name, codec in codecs.items() if codec is not _SCALAR]
     encoders = [(name, codec.encode) for name, codec in codecs.items() if codec.encode is not _same]
     cls = record.cls
-    build = _same if cls is None else _constructor(cls) if origin == "client" else _restorer(record)
+    build: Convert
+    if cls is None:
+        build = _same  # a TypedDict
+    elif origin == "client":
+        build = _constructor(cls)
+    else:
+        build = _restorer(record)
     read = _reader(cls, tuple(codecs))
 
     def decode(plain: Any) -> Any:
@@ -218,21 +233,27 @@ def _record(record: Record, origin: Origin) -> Codec:
 
     if cls is None or origin == "client" or not _has_dict(record):
         return Codec(decode, encode, cls or dict)
-    names, new, assign = list(codecs), object.__new__, object.__setattr__
+    names = list(codecs)
+    new = object.__new__
+    assign = object.__setattr__
 
     # Shortcuts for the usual dataclass, which has exactly its declared attributes.
 
     def decode_complete(plain: Any) -> Any:
         if len(plain) != len(names):
             return decode(plain)
-        instance, members = new(cls), plain.copy()
+        instance = new(cls)
+        members = plain.copy()
         for name, convert in decoders:
             members[name] = convert(members[name])
         assign(instance, "__dict__", members)
         return instance
 
     def encode_complete(value: Any) -> Any:
-        if type(value) is not cls or [*(members := value.__dict__.copy())] != names:
+        if type(value) is not cls:
+            return encode(value)
+        members = value.__dict__.copy()
+        if [*members] != names:
             return encode(value)
         try:
             for name, convert in encoders:
@@ -311,7 +332,8 @@ def _union(union: OneOf, origin: Origin) -> Codec:
             return copied(plain)
         type_, codec = option
         if type_.has_defaults:
-            type_.check(plain := copied(plain))  # adds them
+            plain = copied(plain)
+            type_.check(plain)  # adds them
         return codec.decode(plain)
 
     def encode(value: Any) -> Any:
@@ -319,11 +341,15 @@ def _union(union: OneOf, origin: Origin) -> Codec:
             if codec.encode is not _same and not isinstance(value, codec.cls):
                 continue
             try:
-                type_.check(plain := normalized(codec.encode(value)))
+                plain = normalized(codec.encode(value))
+                type_.check(plain)
             except ValueError:
                 continue
             first = option_of(plain)
-            if first is not None and first[1] is not codec and (decoded := decode(plain)) != value:
+            if first is None or first[1] is codec:
+                return plain
+            decoded = decode(plain)  # as an earlier option, which the plain value fits too
+            if decoded != value:
                 raise ValueError(
                     f"this {type(value).__name__} would come back as {type(decoded).__name__}, because they "
                     'are stored alike; remove one option, or add a field such as kind: Literal["sword"]'

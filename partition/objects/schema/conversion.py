@@ -37,11 +37,13 @@ class TransientValues(Struct, frozen=True):
 
     def need_conversion(self, kind: Kind) -> bool:
         """Whether a migration applies, or a field is discarded or moves between stored and transient."""
-        return (
-            self.schema not in (0, kind.schema)
-            or (bool(kind.plugin) and not self.values.keys() <= set(kind.transients))
-            or (self.kind is not None and not set(self.kind.stored).isdisjoint(kind.transients))
-        )
+        if self.schema not in (0, kind.schema):
+            return True
+        if kind.plugin and not self.values.keys() <= set(kind.transients):
+            return True  # a transient field is removed, or becomes stored
+        if self.kind is None:
+            return False
+        return not set(self.kind.stored).isdisjoint(kind.transients)  # a stored field becomes transient
 
     def are_defaults(self, kind: Kind) -> bool:
         """Whether an object of this kind would be the same without these values."""
@@ -91,25 +93,28 @@ def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion
     except PluginLoadError as error:
         values = dict(transients.values)
         result.failure = str(error)
-    moved = {name: stored.pop(name) for name in kind.transients if name in stored}
+    newly_transient = {name: stored.pop(name) for name in kind.transients if name in stored}
     to_store = {}
-    for name, value in (moved | values).items():
+    for name, value in (newly_transient | values).items():
         if name not in kind.fields:
             result.undeclared[name] = value
-        elif transients.kind is None and name in stored and transients.schema in (0, kind.schema):
+            continue
+        if transients.kind is None and name in stored and transients.schema in (0, kind.schema):
             # A primary of release 0.3.0 leaves the snapshot behind when a field becomes stored. That old
             # value must not overwrite the stored one.
             continue
+        try:
+            adapted, _ = kind.fields[name].adapted(value)
+        except MISFIT_ERRORS as error:
+            result.misfits[name] = str(error)
+            if name in newly_transient:
+                to_store[name] = newly_transient.pop(name)  # stays invisible
+            continue
+        if kind.fields[name].transient:
+            result.values[name] = adapted
         else:
-            try:
-                adapted = kind.fields[name].adapted(value)[0]
-            except MISFIT_ERRORS as error:
-                result.misfits[name] = str(error)
-                if name in moved:
-                    to_store[name] = moved.pop(name)  # stays invisible
-            else:
-                (result.values if kind.fields[name].transient else to_store)[name] = adapted
-    if moved or not to_store.keys().isdisjoint(kind.stored):
+            to_store[name] = adapted
+    if newly_transient or not to_store.keys().isdisjoint(kind.stored):
         converted = Image(image.oid, kind.name, kind.schema, _pack(stored | to_store))
         try:
             result.image = Image(image.oid, kind.name, kind.schema, kind.pack(kind.load(converted)))
@@ -124,11 +129,15 @@ def current_name(kind: Kind, image: Image, name: str, schema: int) -> str:
 
     Each migration gets an empty map under that name, and the result shows where it has moved the map.
     """
-    upward = schema < kind.schema
-    migrations = kind.up if upward else kind.down
+    if schema < kind.schema:
+        migrations = kind.up
+        targets = range(schema + 1, kind.schema + 1)
+    else:
+        migrations = kind.down
+        targets = range(schema - 1, kind.schema - 1, -1)
     with suppress(DamagedObject):
         fields = read_fields(image)
-        for to in range(schema + 1, kind.schema + 1) if upward else range(schema - 1, kind.schema - 1, -1):
+        for to in targets:
             if to in migrations:
                 with suppress(Exception):  # `convert` reports a migration that also fails on the real values
                     probe: RawFields = {}
@@ -157,12 +166,14 @@ def migrate_transients(kind: Kind, image: Image, transients: TransientValues) ->
     values: dict[str, Any] = msgpack.unpackb(_pack(dict(transients.values)))
     if transients.kind is not None:
         image = image_in_schema(transients.kind, image)
+    if image.kind != kind.name:
+        return values  # a plain user object has never had this kind's schemas
     try:
         steps = kind.migrations(schema)
-        earlier_steps = _steps_between(kind, image.schema, schema) if image.kind == kind.name else []
+        earlier_steps = _steps_between(kind, image.schema, schema)
     except PluginLoadError:
         return values  # a rollback needs no migration while no object is stored in the newer schema
-    if not steps or image.kind != kind.name:
+    if not steps:
         return values
     stored = kind.migrate(read_fields(image), image.oid, earlier_steps, {})
     without_values = kind.migrate(copied(stored), image.oid, steps, {})

@@ -32,12 +32,7 @@ def violations_of(type_: Type) -> Violations | None:
     if not has_constraints(type_):
         return None
     if isinstance(type_, OneOf):
-        options = [(compile_type(option), violations_of(option)) for option in type_.options]
-        return lambda value: min(
-            (list(find(value)) if find else [] for option, find in options if option.accepts(value)),
-            key=len,
-            default=[],
-        )
+        return _violations_of_union(type_)
     assert isinstance(type_, Boundable)
     children = _children(type_)
 
@@ -47,14 +42,30 @@ def violations_of(type_: Type) -> Violations | None:
             is_long = any(each.limits_length and not each.allows(value) for each in type_.constraints)
             yield from repeat(problem, len(value) if is_long and isinstance(value, Sized) else 1)
         for label, find, child in children(value):
-            for problem in find(child) if find else ():
+            if find is None:
+                continue
+            for problem in find(child):
                 yield f"{label}: {problem}"
 
     return violations
 
 
+def _violations_of_union(union: OneOf) -> Violations:
+    """Of the options whose type a value has, the one with the fewest violations counts."""
+    options = [(compile_type(option), violations_of(option)) for option in union.options]
+
+    def violations(value: Any) -> list[str]:
+        by_option = [list(find(value)) if find else [] for option, find in options if option.accepts(value)]
+        return min(by_option, key=len, default=[])
+
+    return violations
+
+
 def _children(type_: Type) -> Callable[[Any], Iterable[tuple[str, Violations | None, Any]]]:
-    """Items are labeled without their position, so that a violation stays the same when it moves."""
+    """Return a function that lists a value's parts, each after its label and its compiled constraints.
+
+    Items are labeled without their position, so that a violation stays the same when it moves.
+    """
     match type_:
         case ListOf(item) | TupleOf((item,), repeats=True) if find := violations_of(item):
             return lambda value: zip(repeat("an item"), repeat(find), value)
@@ -65,7 +76,8 @@ def _children(type_: Type) -> Callable[[Any], Iterable[tuple[str, Violations | N
             by_name = {member.name: violations_of(member.type) for member in members}
             return lambda value: ((repr(name), by_name.get(name), each) for name, each in value.items())
         case MapOf(item):
-            in_item, in_key = violations_of(item), type_.key and violations_of(type_.key)
+            in_item = violations_of(item)
+            in_key = type_.key and violations_of(type_.key)
             read_key = key_reader(type_.key) if type_.key else str
 
             def entries(value: Any) -> Iterator[tuple[str, Violations | None, Any]]:

@@ -119,7 +119,9 @@ class FieldType:
             return None
         if copy != value:  # msgspec drops unknown members of a TypedDict
             return None
-        return copy if self.values is None or "".join(copy).isprintable() else None
+        if self.values is not None and not "".join(copy).isprintable():  # see `_OUTER_KEY`
+            return None
+        return copy
 
     def fits_schema(self, value: Any) -> bool:
         """Whether the schema accepts a container."""
@@ -130,10 +132,14 @@ class FieldType:
 
     def narrowed(self, cls: type) -> FieldType | None:
         """Return the type of those values that are a `cls`, if that is a uniform list or map."""
-        if self.name != _PRIMITIVES["any"].name:
-            return self if (self.is_list if cls is list else cls is dict and self.entry) else None
-        item = replace(self, check=partial(_check_inside_any, self.levels - 1), levels=self.levels - 1)
-        return _list_of(item) if cls is list else _map_of(item, None) if cls is dict else None
+        if cls is not list and cls is not dict:
+            return None
+        if self.name == _PRIMITIVES["any"].name:
+            item = replace(self, check=partial(_check_inside_any, self.levels - 1), levels=self.levels - 1)
+            return _list_of(item) if cls is list else _map_of(item, None)
+        if cls is list:
+            return self if self.is_list else None
+        return self if self.entry else None
 
     def from_stored(self, value: Any) -> Any:
         """Convert a stored value to the field's value."""
@@ -248,7 +254,8 @@ def _explain(value: Any) -> None:
     """Raise a ValueError that says where the first invalid part of a value is, and what is wrong with it."""
     kind = type(value)
     if kind is dict or kind is list:
-        for key, item in value.items() if kind is dict else enumerate(value):
+        children = value.items() if kind is dict else enumerate(value)
+        for key, item in children:
             if kind is dict and not is_key(key):
                 raise ValueError(bad_key(key))
             try:
@@ -310,7 +317,8 @@ def _scalar(cls: type) -> FieldType:
 
 
 def _tuple_of(items: list[FieldType]) -> FieldType:
-    name, length = f"tuple of ({', '.join(item.name for item in items)})", len(items)
+    name = f"tuple of ({', '.join(item.name for item in items)})"
+    length = len(items)
 
     def pairs(value: Any) -> Iterable[tuple[int, FieldType, Any]]:
         if type(value) is not list:
@@ -332,7 +340,8 @@ def _tuple_of(items: list[FieldType]) -> FieldType:
     def adapt(value: Any, reading: Reading) -> Any:
         return [item.adapted(element, reading.item(at, length)) for at, item, element in pairs(value)]
 
-    any_item, schema = _union(items or [_PRIMITIVES["null"]]), None
+    any_item = _union(items or [_PRIMITIVES["null"]])
+    schema = None
     if any_item.schema and all(item.schema == any_item.schema for item in items):
         of_items: Any = GenericAlias(list, any_item.schema)
         schema = Annotated[of_items, Meta(min_length=length, max_length=length)]
@@ -347,7 +356,8 @@ def _tuple_of(items: list[FieldType]) -> FieldType:
 
 
 def _list_of(item: FieldType) -> FieldType:
-    check_item, convert_item = item.check, item.convert
+    check_item = item.check
+    convert_item = item.convert
 
     def check(value: Any) -> None:
         if type(value) is not list:
@@ -396,7 +406,8 @@ def _container_options(item: FieldType, adapt: Adapt) -> dict[str, Any]:
 
 def _map_of(item: FieldType, key: Type | None) -> FieldType:
     check_key = _check_key if key is None else _key_check(key)
-    check_item, convert_item = item.check, item.convert
+    check_item = item.check
+    convert_item = item.convert
 
     def check(value: Any) -> None:
         if type(value) is not dict:
@@ -574,7 +585,8 @@ def _union(options: list[FieldType]) -> FieldType:
 
     def convert(value: Any) -> Any:
         # Strings and references are both stored as strings: take the first option that fits.
-        for option in options if type(value) is list else lists_last:
+        candidates = options if type(value) is list else lists_last
+        for option in candidates:
             try:
                 converted = option.from_stored(value)
                 option.check(converted)
@@ -586,7 +598,8 @@ def _union(options: list[FieldType]) -> FieldType:
     def adapt(value: Any, reading: Reading) -> Any:
         """Read the value as the option that leaves the fewest members invisible."""
         fitting: list[tuple[Any, Reading]] = []
-        for option in options if type(value) is list else lists_last:
+        candidates = options if type(value) is list else lists_last
+        for option in candidates:
             trial = reading.trial()
             try:
                 adapted = option.adapted(value, trial)
@@ -623,8 +636,11 @@ def _literal(choices: tuple[Any, ...]) -> FieldType:
     name = "one of " + ", ".join(map(repr, choices))
 
     def check(value: Any) -> None:
-        if not any(type(value) is type(choice) and value == choice for choice in choices):
-            raise ValueError(f"must be {name}, not {value}") if type(value) is int else _mismatch(name, value)
+        if any(type(value) is type(choice) and value == choice for choice in choices):
+            return
+        if type(value) is int:
+            raise ValueError(f"must be {name}, not {value}")
+        raise _mismatch(name, value)
 
     schema = Literal[choices] if {str, int, type(None)}.issuperset(map(type, choices)) else None
     return FieldType(name, check, schema=schema, levels=1 if bytes in map(type, choices) else 0)

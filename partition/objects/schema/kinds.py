@@ -105,11 +105,14 @@ class Field(Struct, frozen=True):
     def check_constraints(self, kind: str, value: Any, former: Any) -> None:
         """Raise ValueError if a value has violations that the former one lacks. The default is allowed."""
         assert self.violations is not None
-        if (problems := Counter(self.violations(value))) and value != self.default:
-            if self.type.container and former is not REQUIRED and former != self.default:
-                problems -= Counter(self.violations(former))
-            for problem in problems:
-                raise ValueError(f"kind {kind}, field {self.name!r}: {problem}")
+        problems = Counter(self.violations(value))
+        if not problems or value == self.default:
+            return
+        if self.type.container and former is not REQUIRED and former != self.default:
+            # A list with an item from before the constraint must still be able to gain valid items.
+            problems -= Counter(self.violations(former))
+        if problems:
+            raise ValueError(f"kind {kind}, field {self.name!r}: {next(iter(problems))}")
 
     def make_default(self) -> Any:
         """A copy of the default."""
@@ -257,7 +260,8 @@ class Kind(Struct, eq=False):
             self.scalar_checks.pop(field.name, None)
 
     def _find_python_features(self) -> None:
-        fields, cls = self.fields.values(), self.cls
+        fields = self.fields.values()
+        cls = self.cls
         self.codecs = {field.name: field.codec for field in fields if field.codec}
         self.constrained = tuple(field for field in fields if field.violations)
         members = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
@@ -353,12 +357,13 @@ class Kind(Struct, eq=False):
         """Add the data that the kind does not declare to the fields that are stored."""
         hidden: Invisible = instance._invisible or Invisible()
         known = {**hidden.known(hidden.parts), **(known or {})}
-        for name in self.containers if known else ():
-            value = stored_value(fields[name], hidden.parts.get(name, ()), known)
-            if value is not fields[name]:
-                fields[name] = value
-                hidden.parts.setdefault(name, [])
-                self.differs = True
+        if known:
+            for name in self.containers:
+                value = stored_value(fields[name], hidden.parts.get(name, ()), known)
+                if value is not fields[name]:
+                    fields[name] = value
+                    hidden.parts.setdefault(name, [])
+                    self.differs = True
         fields.update(hidden.fields)
         if hidden.parts:
             instance._invisible = hidden
@@ -394,16 +399,19 @@ class Kind(Struct, eq=False):
         """Whether no migration changes the image of a live object. Once that holds, it always does."""
         if (image.kind, image.schema) != (self.name, self.schema):
             return False
-        if self.translated and not getattr(live, "_cs_is_current", False):
+        if not self.translated:
+            return True
+        if not getattr(live, "_cs_is_current", False):
             live._cs_is_current = _pack(self.read(image)) == _pack(read_fields(image, self.stored))
-        return not self.translated or live._cs_is_current
+        return live._cs_is_current
 
     def load(self, image: Image) -> Object:
         """Build the live object for an image. Raises PluginLoadError if its fields do not fit the kind."""
         fields = self.read(image)
         instance = self._blank(image.oid, fields.get(NAME, ""))
         attributes = instance.__dict__
-        visible, checks = int(NAME in fields), self.scalar_checks
+        visible = int(NAME in fields)
+        checks = self.scalar_checks
         for name, field in self.fields.items():
             if name not in fields or field.transient:
                 value = field.default if name in checks else field.make_default()
@@ -488,8 +496,14 @@ class Kind(Struct, eq=False):
         steps = []
         target = target or self.schema
         upward = stored < target
-        for to in range(stored + 1, target + 1) if upward else range(stored - 1, target - 1, -1):
-            step = (self.up if upward else self.down).get(to)
+        if upward:
+            declared = self.up
+            schemas = range(stored + 1, target + 1)
+        else:
+            declared = self.down
+            schemas = range(stored - 1, target - 1, -1)
+        for to in schemas:
+            step = declared.get(to)
             if step is None:
                 how = "" if upward else ", down=True"
                 raise PluginLoadError(

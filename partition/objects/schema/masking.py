@@ -46,18 +46,24 @@ class Masking(Struct, frozen=True):
         """Return the fields of an object as operators may see them."""
         if kind.startswith(SYSTEM):
             return self._mask_system_object(kind, fields)
-        declared, sensitive = self.declared.get(kind, ()), self.sensitive.get(kind, ())
-        return {
-            name: MASK if name in sensitive else value if name in declared else _mask_undeclared(value, set())
-            for name, value in fields.items()
-        }
+        declared = self.declared.get(kind, ())
+        sensitive = self.sensitive.get(kind, ())
+        masked: dict[str, Any] = {}
+        for name, value in fields.items():
+            if name in sensitive:
+                masked[name] = MASK
+            elif name in declared:
+                masked[name] = value
+            else:
+                masked[name] = _mask_undeclared(value, set())
+        return masked
 
     def _mask_system_object(self, kind: str, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Timers and calls carry arguments, which may be copies of sensitive fields."""
         names = {name for names in self.sensitive.values() for name in names}
-        masked: dict[str, Any] = _mask_undeclared(
-            dict(fields), names | ({"value"} if kind == CALL else set())
-        )
+        if kind == CALL:
+            names.add("value")  # the result with which a `then` is parked
+        masked: dict[str, Any] = _mask_undeclared(dict(fields), names)
         if kind in (CALL, JOB) and isinstance(masked.get("arguments"), dict):
             masked["arguments"] = dict.fromkeys(masked["arguments"], MASK)
         return masked

@@ -42,15 +42,17 @@ class Translators:
 
     def routes(self, record: Record) -> dict[str, list[Step]]:
         """Return those of `FormerForms.routes` that apply."""
-        return {
-            name: route
-            for name, route in self.forms.routes(record).items()
-            if not (self._from_client and any(step.convert for step in route))
-        }
+        routes = self.forms.routes(record)
+        if not self._from_client:
+            return routes
+        return {name: route for name, route in routes.items() if not any(step.convert for step in route)}
 
     def members(self, cls: type[Enum]) -> dict[Any, str]:
         """Return those of `FormerForms.members` that apply."""
-        return {old: name for old, name in self.forms.members(cls).items() if name or not self._from_client}
+        members = self.forms.members(cls)
+        if not self._from_client:
+            return members
+        return {old: name for old, name in members.items() if name}
 
     def of(self, type_: Type) -> Translate | None:
         """Return the translator of a type, or None if no migration applies to it."""
@@ -87,15 +89,19 @@ class Translators:
 
     def _map(self, type_: MapOf) -> Translate | None:
         cls = type_.key and enum_of(type_.key)
-        of_key, of_item = self._enum(cls, as_key=True) if cls else None, self.of(type_.item)
+        of_key = self._enum(cls, as_key=True) if cls else None
+        of_item = self.of(type_.item)
 
         def translate(value: Any) -> Any:
             if type(value) is not dict:
                 return value
             entries: dict[str, Any] = {}
             for key, item in value.items():
-                key, item = of_key(key) if of_key else key, of_item(item) if of_item else item
-                if key in entries:
+                if of_key:
+                    key = of_key(key)
+                if of_item:
+                    item = of_item(item)
+                if key in entries:  # a migration has merged two members of the enum
                     if type_.cls is not Counter or {type(item), type(entries[key])} != {int}:
                         raise ValueError(f"two keys become {key!r}; only a Counter adds their values up")
                     entries[key] += item
@@ -106,27 +112,37 @@ class Translators:
         return translate if of_key or of_item else None
 
     def _record(self, record: Record) -> Translate | None:
-        types, restored = {member.name: member.type for member in record.members}, self.forms.restored(record)
+        types = {member.name: member.type for member in record.members}
+        restored = self.forms.restored(record)
         inners = {name: self.of(type_) for name, type_ in types.items()}
+        # By stored key: the member's current name, or "" if it is dropped, and the translator of its value.
         moves: dict[str, tuple[str, Translate | None]] = {
             name: (name, inner) for name, inner in inners.items() if inner
         }
         for stored, route in self.routes(record).items():
-            name, steps = route[-1].new, [step for step in route if step.convert]
+            name = route[-1].new
             inner = inners.get(name)
-            moves[stored] = name, _conversion(steps, types[name], inner) if name and steps else inner
+            conversions = [step for step in route if step.convert]
+            if name and conversions:
+                inner = _conversion(conversions, types[name], inner)
+            moves[stored] = name, inner
 
         def translate(value: Any) -> Any:
             if type(value) is not dict:
                 return value
             members = value.copy()
             for stored, (name, inner) in moves.items():
-                if stored in value and (name == stored or name not in members):
-                    item = inner(value[stored]) if inner else value[stored]
-                    if name != stored or item is DROPPED:
-                        del members[stored]
-                    if name and item is not DROPPED:
-                        members[name] = item
+                if stored not in value:
+                    continue
+                if name != stored and name in members:
+                    continue  # the new name has a value too, which a rename must not overwrite
+                item = inner(value[stored]) if inner else value[stored]
+                if not name or item is DROPPED:
+                    del members[stored]
+                    continue
+                if name != stored:
+                    del members[stored]
+                members[name] = item
             for name, fallback in restored.items():
                 members.setdefault(name, copied(fallback))
             if members.keys() == value.keys():
@@ -139,18 +155,25 @@ class Translators:
 
 def _flags(moved: dict[int, Any]) -> Translate:
     def translate(bits: Any) -> Any:
-        for old, new in moved.items() if type(bits) is int else ():
+        if type(bits) is not int:
+            return bits
+        for old, new in moved.items():
             if bits & old:
-                bits = bits & ~old | (0 if new is DROPPED else new)
+                bits &= ~old
+                if new is not DROPPED:
+                    bits |= new
         return bits
 
     return translate
 
 
 def _list(inner: Translate, collect: Translate) -> Translate:
-    return lambda value: (
-        collect(item for item in map(inner, value) if item is not DROPPED) if type(value) is list else value
-    )
+    def translate(value: Any) -> Any:
+        if type(value) is not list:
+            return value
+        return collect(item for item in map(inner, value) if item is not DROPPED)
+
+    return translate
 
 
 def _tuple(inners: list[Translate | None]) -> Translate:
@@ -165,42 +188,55 @@ def _tuple(inners: list[Translate | None]) -> Translate:
 
 def _union(options: tuple[Type, ...], inners: list[Translate | None]) -> Translate:
     """A value belongs to the option that leaves the fewest members invisible, if possible as it is."""
-    dropped = None if _NULL in options else DROPPED
-    if len(options) == 2 and dropped is None:
+    is_optional = _NULL in options
+    if is_optional and len(options) == 2:
         only = next(filter(None, inners))
         return lambda value: None if (result := only(value)) is DROPPED else result
+    if_dropped = None if is_optional else DROPPED
     measures = [*map(_misfit, options)]
 
     def translate(value: Any) -> Any:
-        results = [(inf, False, value)]
+        best = value
+        best_rank = (inf, False)  # the invisible members, and whether the value is changed
         for inner, misfit in zip(inners, measures, strict=True):
             with suppress(ValueError):
                 result = inner(value) if inner else value
-                results.append(
-                    (0, True, dropped) if result is DROPPED else (misfit(result), result != value, result)
-                )
-        return min(results, key=lambda each: each[:2])[2]
+                if result is DROPPED:
+                    result = if_dropped
+                    rank = (0.0, True)
+                else:
+                    rank = (misfit(result), result != value)
+                if rank < best_rank:
+                    best, best_rank = result, rank
+        return best
 
     return translate
 
 
 def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Translate:
-    """A step that renames always converts. Of the others, a value takes as few as make it fit, last first.
+    """Return a translator that finds out which of a member's conversions a value has yet to pass.
 
-    Before that, it tries the steps from the earliest one that was evidently written for it.
+    A value has no version. If a member went from `str` to `int` to `list`, a stored value needs both steps,
+    the last one, or none. An *attempt* is such a tail of the steps, and the first whose result fits is used.
+    A step that renames is in every attempt, because the old key shows that it is still due.
     """
     misfit = _misfit(type_)
-    attempts = dict.fromkeys(
+    shortest_first = dict.fromkeys(
         tuple(step for at, step in enumerate(steps) if at >= first or step.old != step.new)
         for first in reversed(range(len(steps) + 1))
     )
+    unconverted = [each for each in shortest_first if not each]
+    converting = [each for each in shortest_first if each]
 
     def translate(value: Any) -> Any:
-        likely = [
-            each for each in reversed(attempts) if len(steps) > 1 and each and _round_trips(each[0], value)
-        ]
-        for attempt in sorted([*likely, *attempts], key=bool):  # without a step if it fits
-            problem, result = "its result does not have the declared type", value
+        # The last step alone would turn "5" into ["5"], which may fit too. So prefer to begin with the
+        # earliest step that was evidently written for this value.
+        likely = []
+        if len(steps) > 1:
+            likely = [each for each in reversed(converting) if _round_trips(each[0], value)]
+        for attempt in (*unconverted, *likely, *converting):
+            problem = "its result does not have the declared type"
+            result = value
             try:
                 for step in attempt:
                     assert step.convert is not None
@@ -217,6 +253,7 @@ def _conversion(steps: list[Step], type_: Type, inner: Translate | None) -> Tran
 
 
 def _round_trips(step: Step, value: Any) -> bool:
+    """Whether converting a value and converting it back gives the same value."""
     with suppress(Exception):
         if step.convert and step.back:
             return repr(to_plain(step.back(to_plain(step.convert(copied(value)))))) == repr(value)
@@ -225,18 +262,24 @@ def _round_trips(step: Step, value: Any) -> bool:
 
 def _misfit(type_: Type) -> Callable[[Any], float]:
     """Return a function that counts a value's invisible members; infinity if it does not have this type."""
-    compiled, violations = compile_type(type_, takes_ids=True), violations_of(type_)
+    compiled = compile_type(type_, takes_ids=True)
+    violations = violations_of(type_)
 
     def misfit(value: Any) -> float:
         reading = Reading()
         try:
-            compiled.check(read := compiled.adapted(value, reading))
+            read = compiled.adapted(value, reading)
+            compiled.check(read)
         except (ValueError, TypeError, AttributeError):
             return inf
-        is_reshaped = isinstance(read, list | str) and not isinstance(
-            value, list if type(read) is list else str
-        )
-        return inf if is_reshaped or (violations and any(violations(read))) else reading.invisible
+        # Reading is lenient: it can make a list of a string or a map, and a `Ref` of an integer.
+        if type(read) is list and not isinstance(value, list):
+            return inf
+        if isinstance(read, str) and not isinstance(value, str):
+            return inf
+        if violations and any(violations(read)):
+            return inf
+        return reading.invisible
 
     return misfit
 

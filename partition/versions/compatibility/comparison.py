@@ -53,8 +53,7 @@ def unreadable_by_old(old: Declared, new: Declared) -> list[str]:
 
 
 def _differences(old: Declared, new: Declared) -> list[Difference]:
-    is_kind = new.schema != 0
-    if is_kind:
+    if new.schema:  # only kinds have one
         place = Place(schema=max(new.schema, old.schema + 1), is_converted=old.schema != new.schema)
         comparer = ShapeComparer(old.retired, is_kind=True)
     else:
@@ -103,7 +102,8 @@ def _broken_updates(old: Declarations, new: Declarations) -> Iterator[str]:
         after = new.received.get(name)
         if after is None or _is_untyped_reply(before) or _is_untyped_reply(after):
             continue
-        forwards, backwards = _differences(before, after), _differences(after, before)
+        forwards = _differences(before, after)
+        backwards = _differences(after, before)
         with_new_members = {str(each.place) for each in backwards if each.effect is Effect.UNLISTED}
         places = {str(each.place) for each in backwards if each.effect is Effect.REJECTS}
         places |= {

@@ -119,7 +119,8 @@ class ShapeComparer:
     def _sequences(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         retyped = _retyped(old, new, place)
         if _may_merge_items(old, new):
-            change, affects = f"{place} loses duplicates as a {new}", partial(_has_duplicates, new.items[0])
+            change = f"{place} loses duplicates as a {new}"
+            affects = partial(_has_duplicates, new.items[0])
             yield replace(retyped, effect=Effect.MISREADS, change=change, affects=affects)
         if new.form == "tuple" and (old.form, len(old.items)) != ("tuple", len(new.items)):
             yield replace(retyped, change=f"{place} now needs {len(new.items)} items")

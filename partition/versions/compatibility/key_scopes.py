@@ -21,7 +21,8 @@ def key_scopes_in_use(store: Store, remembered: FixedOptions) -> list[str]:
 
 def refuse_moved_routes(new: PluginTable, in_use: Collection[str], remembered: FixedOptions) -> None:
     """Raise PluginLoadError if a scope appears that was not declared, and another is or has been dropped."""
-    dropped, ledgers = set(in_use) - _key_scopes(new), remembered_ledgers(remembered)
+    dropped = set(in_use) - _key_scopes(new)
+    ledgers = remembered_ledgers(remembered)
     for route in new.http_routes.values():
         if not route.run.payment:
             continue

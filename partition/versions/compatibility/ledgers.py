@@ -107,7 +107,8 @@ def refuse_moved_shops(new: PluginTable, before: Mapping[str, Ledger], in_use: C
 
 def _refuse_renamed_store(shop: Shop, former: Ledger) -> None:
     """Receipts are claimed under their store's name, so a store with a new name would accept them again."""
-    added, dropped = shop.stores - former.stores, former.stores - shop.stores - BUILT_IN_STORES
+    added = shop.stores - former.stores
+    dropped = former.stores - shop.stores - BUILT_IN_STORES
     if added and dropped and shop.not_before <= former.not_before:
         old, new = min(dropped), min(added)
         raise DeliversAgain(

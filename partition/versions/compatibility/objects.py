@@ -239,7 +239,8 @@ class KindScan:
 
     def _before(self, image: Image) -> dict[str, Any]:
         """Return the fields in the running version's schema, or none if the new one cannot produce that."""
-        fields, kind = read_fields(image, self._stored), self._kind
+        fields = read_fields(image, self._stored)
+        kind = self._kind
         if image.kind != kind.name or image.schema == self._old.schema:
             return fields
         try:
@@ -255,7 +256,8 @@ class KindScan:
         if loaded._invisible is not None:
             self.invisible.update(set(loaded._invisible.paths()))
         for name in {each.place.new[0] for each in self._compared if each.effect is Effect.LIMITS}:
-            field, value = kind.fields[str(name)], loaded.__dict__[str(name)]
+            field = kind.fields[str(name)]
+            value = loaded.__dict__[str(name)]
             if field.violations and value != field.default and any(field.violations(value)):
                 text = f"The field {name} violates its new constraints in {{}}. Those values stay readable."
                 self._findings.add(text, self._noun, image.oid, harms=False)
@@ -318,7 +320,9 @@ class KindScan:
 
         The exception is a function that omits a field which is still declared: that is easy to overlook.
         """
-        kind, old, dropped = self._kind, self._old, self._dropped
+        kind = self._kind
+        old = self._old
+        dropped = self._dropped
         if kind.schema == old.schema or not self._objects or not old.is_running:
             return
         reset: set[str] = set()

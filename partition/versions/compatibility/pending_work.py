@@ -92,7 +92,8 @@ def current_arguments(
     kind: str, record: dict[str, Any], running: Mapping[str, Method | DurableFunction]
 ) -> dict[str, Any]:
     """Return a record's arguments as each of its running handlers reads them, if they have a former form."""
-    arguments, current = record.get("arguments", {}), {}
+    arguments = record.get("arguments", {})
+    current = {}
     for name in _handlers_of(kind, record) & running.keys():
         with suppress(ClientError):
             if (translated := running[name].signature.translated(arguments)) != arguments:
@@ -138,7 +139,8 @@ class WorkScan:
 
     def test(self, kind: str, record: dict[str, Any], current: Mapping[str, Any]) -> None:
         """Test one of the `records_in` a system object of this kind, with its `current_arguments`."""
-        noun, arguments = NOUNS[kind], record.get("arguments")
+        noun = NOUNS[kind]
+        arguments = record.get("arguments")
         for text in set(self._problems_of_results(record)):
             self._findings.add(text, noun, record.get("origin", 0))
         for name in _handlers_of(kind, record):
@@ -183,9 +185,11 @@ class WorkScan:
 
     def _problems(self, name: str, values: dict[str, Any]) -> Iterator[str]:
         """Test a handler's arguments, or else its result. No message shows them to operators."""
-        handler, is_result = self._handlers[name], RESULT in values
+        handler = self._handlers[name]
+        is_result = RESULT in values
         differences = self._of_results[name] if is_result else self._differences[name]
-        signature, after = handler.signature, values
+        signature = handler.signature
+        after = values
         try:
             after = signature.translated(values)
             if is_result:

@@ -121,7 +121,8 @@ def _describe_move(new: Shape, moved: dict[str, str]) -> tuple[str, str]:
 
 
 def _describe_replacement(old: Shape, new: Shape, value: str) -> tuple[str, str]:
-    name, now = old.members.get(value), new.members[value]
+    name = old.members.get(value)
+    now = new.members[value]
     remedy = f"give {now} another value"
     if name and now not in old.members.values():
         remedy = f'add plugin.migrate({new}, renamed={{"{name}": "{now}"}}), or if it is unrelated, {remedy}'

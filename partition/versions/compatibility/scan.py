@@ -98,7 +98,9 @@ class Scan:
     ) -> None:
         table.refuse_schemas(_required_schemas(old, table, counts))
         self._is_rollback = is_rollback
-        self._table, self._counts, self._plugin = table, counts, plugin
+        self._table = table
+        self._counts = counts
+        self._plugin = plugin
         new = self._new = declarations_of(table)
         # These kinds have objects, but the group does not remember their types. They may have any fields.
         unknown = {
@@ -132,7 +134,8 @@ class Scan:
         return sum(self._counts.get(kind, {}).values())
 
     def _scan_of(self, name: str, differences: list[Difference]) -> KindScan:
-        kind, counts = self._table.kinds.by_name[name], Counter(self._counts.get(name, {}))
+        kind = self._table.kinds.by_name[name]
+        counts = Counter(self._counts.get(name, {}))
         if name == self._table.user_kind:
             counts[kind.schema] += self._count(USER)  # they logged in before the game had a kind of users
         forms = self._table.former_forms.get(kind.plugin)
@@ -249,7 +252,8 @@ class Scan:
                     self._test_object(Item(Image(*record["last"])))
 
     def _test_object(self, item: Item) -> None:
-        image, kind = item.image, self._table.kinds.of_image(item.image)
+        image = item.image
+        kind = self._table.kinds.of_image(item.image)
         if image.kind in self._replaced:
             self._findings.add(self._replaced[image.kind], "object", image.oid)
         elif kind is not None and kind.name in self._kinds:
@@ -338,7 +342,8 @@ class Scan:
 
     def _stalled_searches(self) -> Iterator[Impact]:
         for kind in self._table.kinds.searchable():
-            old, new = self._old.kinds.get(kind.name), self._new.kinds[kind.name]
+            old = self._old.kinds.get(kind.name)
+            new = self._new.kinds[kind.name]
             if old is None:
                 continue
             fields = {path.partition(".")[0] for entry in kind.search for path in entry}

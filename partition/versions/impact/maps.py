@@ -101,7 +101,8 @@ class MapChanges:
             zone, _, point = fields.get("spawn_point", "").rpartition("#")
             if _map_of(zone) != stored:
                 continue
-            place, key = place_of(zone), chunk_of_point(point)
+            place = place_of(zone)
+            key = chunk_of_point(point)
             kept = regenerated.get(chunk_name(self._name, place, *key), points)
             if kept is None or point in kept:
                 continue
@@ -249,11 +250,13 @@ def _describe_tile(layer: str, stored: int, old: TilesOutline, new: TilesOutline
         return ""
     if layer not in new.layers:
         return f"removing the layer {layer} hides {{}} until it returns"
-    (old_id, was_solid), (new_id, is_solid) = _read_tile(layer, stored, old), _read_tile(layer, stored, new)
+    (old_id, was_solid) = _read_tile(layer, stored, old)
+    (new_id, is_solid) = _read_tile(layer, stored, new)
     state = "solid" if is_solid else "walkable"
     if old_id != new_id:
         remark = "" if was_solid == is_solid else f", which is {state},"
-        change, first_id = f"the ID {old_id} becomes {new_id}{remark} in {{}}", stored & old.id_mask
+        change = f"the ID {old_id} becomes {new_id}{remark} in {{}}"
+        first_id = stored & old.id_mask
         if old_id == first_id:
             return change
         if new_id == first_id:

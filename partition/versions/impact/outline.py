@@ -104,7 +104,8 @@ def outline_world(world: WorldKind) -> WorldOutline:
 
 
 def _outline_map(world: WorldKind, stored: str) -> MapOutline:
-    declared, layers = world.declared, {}
+    declared = world.declared
+    layers = {}
     contents = declared.maps[stored].contents
     special = set(contents.special_ids if declared.editable else ())
     ordinary = next(tile for tile in range(1, len(special) + 2) if tile not in special)
@@ -173,7 +174,9 @@ def _regenerate(table: PluginTable, samples: Iterable[Image]) -> dict[str, froze
         zone, _, point = fields.get("spawn_point", "").rpartition("#")
         if not point or not has_changed(fields, initial):
             continue
-        world, place, key = table.worlds[kind.declared.world.name], place_of(zone), chunk_of_point(point)
+        world = table.worlds[kind.declared.world.name]
+        place = place_of(zone)
+        key = chunk_of_point(point)
         name = chunk_name(world.name, place, *key)
         is_wanted = name not in points and time.monotonic() < deadline
         if is_wanted and (generated := generate_points(world, place, key)) is not None:
