@@ -47,7 +47,8 @@ class SharedChange(Struct, frozen=True, eq=False):
 
     def difference(self, kind: Kind) -> Message:
         """Return the difference to send to clients, which is empty if they see no change."""
-        parts, difference = self.parts, None
+        parts = self.parts
+        difference = None
         if parts is not None and all(part.skipped is None and not part.parents for part in parts):
             difference = _merged_difference(parts)
         elif parts and _has_few_slices(parts, len(self.image.data or b"")):
@@ -78,9 +79,8 @@ def _nested_difference(parts: Sequence[SharedPart]) -> Message | None:
     total: dict[str, Any] = {}
     for part in parts:
         path = (*part.parents, part.name)
-        if (part.parents or part.skipped is not None) and any(
-            path[: end + 1] in replaced for end in range(len(path))
-        ):
+        is_inside_field = part.parents or part.skipped is not None
+        if is_inside_field and any(path[: end + 1] in replaced for end in range(len(path))):
             return None
         if part.skipped is not None:
             for at, *items in list_splices(part.before, part.after):

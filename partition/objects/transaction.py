@@ -281,9 +281,8 @@ class Transaction(Struct, eq=False):
         """
         touched = self._touched
         with_instances = self._make_plain() if self._kinds.with_instances else ()
-        if len(touched) == 1 and not (
-            effects or self._created or self._deleted or self.borrowed or self._id_images
-        ):
+        has_other_work = effects or self._created or self._deleted or self.borrowed or self._id_images
+        if len(touched) == 1 and not has_other_work:
             (draft,) = touched.values()
             if not draft.used and self._finish_in_memory(draft):
                 return []
@@ -331,7 +330,8 @@ class Transaction(Struct, eq=False):
         """Leave only plain values in the attributes of all objects, and return those that had others."""
         objects = self._with_instances()
         for live in objects:
-            kind, attributes = self._kinds.with_instances[type(live)], live.__dict__
+            kind = self._kinds.with_instances[type(live)]
+            attributes = live.__dict__
             if live._decoded:
                 finish_fields(kind, live)
             if kind.cached:
@@ -350,7 +350,8 @@ class Transaction(Struct, eq=False):
         changed = False
         known: Parts | None = None
         if self._deleted or self.borrowed:
-            changed, known = bool(self._deleted), self._invisible_parts()
+            changed = bool(self._deleted)
+            known = self._invisible_parts()
         else:
             for draft in self._touched.values():
                 if draft.live._invisible is not None:
@@ -366,9 +367,10 @@ class Transaction(Struct, eq=False):
                 live.__dict__ = draft.before  # 5.0 equals 5, but is not an integer
                 continue
             kind = self._kinds.by_class.get(type(live)) or self._kind_of(live)  # saves a call
-            if draft.check(kind, known) and (
-                change := draft.store(kind, self._image(oid), known, self._store.watched)
-            ):
+            change = None
+            if draft.check(kind, known):
+                change = draft.store(kind, self._image(oid), known, self._store.watched)
+            if change is not None:
                 changes.append(change)
                 changed = True
             elif draft.transients:
@@ -407,13 +409,15 @@ class Transaction(Struct, eq=False):
             live.__dict__, live._draft = before, None
             return True
         kind = self._kinds.by_class.get(type(live))
-        if kind is None or not kind.transient_scalars or self._read_only_reason or [*attributes] != [*before]:
+        if kind is None or not kind.transient_scalars or self._read_only_reason:
             return False
+        if [*attributes] != [*before]:
+            return False  # the loop below pairs the values by position
         assigned: dict[str, set[Any] | None] = {}
         try:
             for name in compress(before, map(is_not, attributes.values(), before.values())):
                 value, former = attributes[name], before[name]
-                kind.transient_scalars[name](value)
+                kind.transient_scalars[name](value)  # KeyError for any other field
                 if value != former or type(value) is not type(former):
                     assigned[name] = None
                 else:
@@ -459,11 +463,13 @@ class Transaction(Struct, eq=False):
         change its other fields.
         """
         for draft in self._touched.values():
-            kind, attributes = self._kinds.by_class.get(type(draft.live)), draft.live.__dict__
-            for name in kind.public if kind is not None else ():
-                if kind is not None and (
-                    attributes[name] is not draft.before[name] or name in (draft.updates or ())
-                ):
+            kind = self._kinds.by_class.get(type(draft.live))
+            if kind is None:
+                continue
+            attributes = draft.live.__dict__
+            for name in kind.public:
+                is_assigned = attributes[name] is not draft.before[name]
+                if is_assigned or name in (draft.updates or ()):
                     kind.check_public_size(draft.live)
                     break
         for kind, live in self._created.values():
@@ -471,8 +477,10 @@ class Transaction(Struct, eq=False):
                 kind.check_public_size(live)
 
     def _report_tracked(self) -> None:
-        tracked, reported = self._kinds.tracked, self._store.changed_entities
-        for oid, draft in (self._touched | self._deleted if self._deleted else self._touched).items():
+        tracked = self._kinds.tracked
+        reported = self._store.changed_entities
+        drafts = self._touched | self._deleted if self._deleted else self._touched
+        for oid, draft in drafts.items():
             if type(draft.live) in tracked:
                 reported[oid] = draft.live
         for oid, (kind, live) in self._created.items():
@@ -494,7 +502,8 @@ class Transaction(Struct, eq=False):
         return {**known, **moved_parts(self._with_instances(), known)} if known else known
 
     def _demand(self, effects: Demand | None, changes: list[Change]) -> Demand:
-        demand, size_of = effects or Demand(), self._store.size_of
+        demand = effects or Demand()
+        size_of = self._store.size_of
         for change in changes:
             size = len(change.image.data or b"")
             demand.written += size
@@ -520,7 +529,8 @@ class Transaction(Struct, eq=False):
             store.update(tombstone)
             images.append(tombstone)
         for change in changes:
-            image, kind = change.image, change.kind
+            image = change.image
+            kind = change.kind
             if kind.shared and (kind.is_always_synced or image.oid in store.watched):
                 store.shared_changes.append(SharedChange(image, store.image(image.oid), change.parts))
             store.update(image, change.live)
@@ -533,11 +543,12 @@ class Transaction(Struct, eq=False):
 
     def roll_back(self, *, has_crashed: bool = False) -> None:
         """Restore every object and forget what was created and deleted."""
-        for live in self._with_instances() if self._kinds.with_instances else ():
-            close_fields(live, is_committed=False)
-            live._cached = {}
-            if has_crashed:  # an endless loop may have filled them
-                live._decoded = {}
+        if self._kinds.with_instances:
+            for live in self._with_instances():
+                close_fields(live, is_committed=False)
+                live._cached = {}
+                if has_crashed:  # an endless loop may have filled them
+                    live._decoded = {}
         for drafts in (self._touched, self._deleted):
             for oid, draft in drafts.items():
                 draft.roll_back(self._kinds.by_class.get(type(draft.live)), self._store.image(oid))
@@ -560,7 +571,8 @@ class Transaction(Struct, eq=False):
         """Check unique fields against the index and the other changes."""
         claimed: set[tuple[str, str, Any]] = set()
         for change in changes:
-            kind, live = change.kind, change.live
+            kind = change.kind
+            live = change.live
             for name in kind.unique:
                 value = live.__dict__[name]
                 if value is None:

@@ -233,8 +233,10 @@ class Refresher:
     # --- rows ---
 
     def _write_differences(self, views: Sequence[View]) -> None:
+        if not views:
+            return
         decoded = 0
-        for batch in self._differences(views) if views else ():
+        for batch in self._differences(views):
             by_view: defaultdict[int, list[Difference]] = defaultdict(list)
             for difference in batch:
                 by_view[difference.view].append(difference)

@@ -17,12 +17,15 @@ from partition.objects.search.conditions import EQUALS, STARTS
 KeyRange: TypeAlias = tuple[bytes, bytes]
 """The keys from the first bound up to, but not including, the second."""
 
+# The first byte of an encoded value, which orders values of different types.
 _NUMBER, _TEXT, _BYTES, _UNORDERED = b"\1", b"\2", b"\3", b"\4"
 ALL_KEYS: Final[KeyRange] = b"", b"\5"
 ID_BYTES: Final = 8
 
 _END: Final = b"\0\0"
 _DIGEST_BYTES: Final = 8
+_SIGN_BIT: Final = 1 << 63
+_ALL_BITS: Final = (1 << 64) - 1
 _pack_double = Struct(">d").pack
 
 
@@ -30,7 +33,9 @@ def encoded(value: Any) -> bytes:
     """Encode a plain value. Text sorts by its folded beginning, and a hash of all of it decides equality."""
     if isinstance(value, (int, float)):
         bits = int.from_bytes(_pack_double(value + 0.0))  # the addition turns -0.0 into 0.0
-        return _NUMBER + (bits ^ ((1 << 64) - 1 if value < 0 else 1 << 63)).to_bytes(8)
+        # Flipping the sign bit puts negative numbers first. Flipping their other bits reverses their order.
+        flipped = _ALL_BITS if value < 0 else _SIGN_BIT
+        return _NUMBER + (bits ^ flipped).to_bytes(8)
     if isinstance(value, (str, bytes)):
         exact = value if isinstance(value, bytes) else value.encode(errors="replace")
         return _beginning(value) + _END + blake2b(exact, digest_size=_DIGEST_BYTES).digest()
@@ -38,6 +43,7 @@ def encoded(value: Any) -> bytes:
 
 
 def _beginning(value: str | bytes) -> bytes:
+    """Encode the part by which a value sorts. Zero bytes are escaped, so that it never contains _END."""
     rank, data = (_BYTES, value) if isinstance(value, bytes) else (_TEXT, folded_bytes(value))
     return rank + data[:SEARCH_TEXT_BYTES].replace(b"\0", b"\0\1")
 
@@ -49,12 +55,14 @@ def folded_bytes(text: str) -> bytes:
 
 def key_range(operator: str, value: Any) -> KeyRange:
     """Return the keys whose first value meets a condition."""
-    if operator in (EQUALS, STARTS):
-        return _starting_with(encoded(value) if operator == EQUALS else _beginning(value))
-    first, end = _starting_with(
-        _beginning(value) + _END if isinstance(value, str | bytes) else encoded(value)
-    )
-    lowest, highest = _starting_with(first[:1])
+    if operator == EQUALS:
+        return _starting_with(encoded(value))
+    if operator == STARTS:
+        return _starting_with(_beginning(value))
+    # Without the hash, so that "Ann" and "ann" are on the same side of a bound.
+    bound = _beginning(value) + _END if isinstance(value, str | bytes) else encoded(value)
+    first, end = _starting_with(bound)
+    lowest, highest = _starting_with(first[:1])  # all values of this type
     return {"<": (lowest, first), "<=": (lowest, end), ">": (end, highest), ">=": (first, highest)}[operator]
 
 

@@ -24,7 +24,9 @@ class SortedKeys:
     """Invariant: a chunk has the keys from its start up to the next one's. Only the first can be empty."""
 
     def __init__(self) -> None:
-        self._chunks, self._starts, self._sizes = [pack_keys([])], [b""], [0]
+        self._chunks = [pack_keys([])]
+        self._starts = [b""]
+        self._sizes = [0]
 
     def add(self, key: bytes) -> None:
         """Add a key, unless it is present."""
@@ -69,8 +71,10 @@ class SortedKeys:
             keys = beyond(keys, batch[-1], descending=descending)
 
     def _first_batch(self, keys: KeyRange, descending: bool) -> list[bytes]:
-        (low, high), step = keys, -1 if descending else 1
-        for number in range(bisect_right(self._starts, low) - 1, bisect_left(self._starts, high))[::step]:
+        low, high = keys
+        step = -1 if descending else 1
+        overlapping = range(bisect_right(self._starts, low) - 1, bisect_left(self._starts, high))
+        for number in overlapping[::step]:
             chunk = unpack_keys(self._chunks[number])
             if batch := chunk[bisect_left(chunk, low) : bisect_left(chunk, high)]:
                 return batch[::step]

@@ -49,9 +49,11 @@ class CopiedValue:
             self._stored = _pack(value)
             self.size = len(self._stored)
         if type_.is_list:
-            self._value, self._former = value, pack_each_exact(value) if type_.nested else value.copy()
+            self._value = value
+            self._former = pack_each_exact(value) if type_.nested else value.copy()
         else:
-            self._value, self._former = watched(value, nested=type_.nested), value
+            self._value = watched(value, nested=type_.nested)
+            self._former = value
         return self._value
 
     def find_edit(self, value: Any) -> Edit | None:
@@ -68,14 +70,19 @@ class CopiedValue:
         return None if packed == bytes(self._stored) else Edit(packed)
 
     def _edit_list(self, value: list[Any]) -> Edit | None:
-        former, nested = self._former, self._field.type.nested
+        former = self._former
+        nested = self._field.type.nested
         # Comparing the items with `==` would miss a change from 1 to 1.0 or True.
         current, differ = (pack_each_exact(value), ne) if nested else (value, is_not)
         shorter = min(len(former), len(current))
         head = _first(map(differ, former, current), shorter)
         tail = _first(map(differ, reversed(former), reversed(current)), shorter - head)
-        old, new = former[head : len(former) - tail], self._checked(value[head : len(value) - tail])
-        before, after = _pack(list(map(unpack_exact, old)) if nested else old), _pack(new)
+        # The edit replaces what lies between the unchanged `head` and `tail`.
+        old = former[head : len(former) - tail]
+        new = self._checked(value[head : len(value) - tail])
+        if nested:
+            old = list(map(unpack_exact, old))
+        before, after = _pack(old), _pack(new)
         self._resize(len(after) - _header_bytes(new) - len(before) + _header_bytes(old), value)
         return None if before == after else Edit(after, span=(head, len(former) - tail))
 
@@ -89,12 +96,14 @@ class CopiedValue:
             former.keys() if value.is_exposed else {str.__str__(key) for key in value.used if key in former}
         )
         existing = sorted(used - removed)
-        added = list(islice(reversed(value), len(value) - len(former) + len(removed)))[::-1]
+        added_count = len(value) - len(former) + len(removed)
+        added = list(islice(reversed(value), added_count))[::-1]  # new entries are at the end
         new = self._checked({key: dict.__getitem__(value, key) for key in (*existing, *added)})
         for key in existing:
             if _pack(new[key]) == pack_record(former[key]):
                 del new[key]
-        old, packed = {key: former[key] for key in (*removed, *new) if key in former}, _pack(new)
+        old = {key: former[key] for key in (*removed, *new) if key in former}
+        packed = _pack(new)
         self._resize(len(packed) - _header_bytes(new) - len(pack_record(old)) + _header_bytes(old), value)
         return Edit(packed, removed=sorted(removed)) if new or removed else None
 

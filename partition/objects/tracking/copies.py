@@ -48,11 +48,13 @@ class Copy(Row):
 
     def fits(self, kind: Kind) -> bool:
         """Whether the lender can read what this version of the kind writes, and the other way round."""
+        if kind.schema != self.image.schema:
+            return False
         own = kind.declaration
-        return kind.schema == self.image.schema and (
-            own == self.declaration
-            or all(own.get(name, type_) == type_ for name, type_ in self.declaration.items())
-        )
+        if own == self.declaration:
+            return True
+        # During a reload, either side may have more fields, but those that both have must be declared alike.
+        return all(own.get(name, type_) == type_ for name, type_ in self.declaration.items())
 
 
 def pack_transients(kind: Kind, live: Object) -> bytes:
@@ -63,17 +65,20 @@ def pack_transients(kind: Kind, live: Object) -> bytes:
 def check_writable(kind: Kind, draft: Draft) -> None:
     """After `Draft.check`, raise ValueError if read-only fields of a borrowed object have changed."""
     unique = [name for name in kind.unique if draft.live.__dict__[name] != draft.before[name]]
-    for name in (*unique, *(draft.transients or ())):
-        if kind.is_tracked and "route" in (draft.transients or ()):
-            raise ValueError(
-                f"entity {kind.name}: a borrowed entity cannot teleport, walk or stop; do that "
-                "in one of its own methods, which you run with ctx.call"
-            )
-        what = "unique" if name in unique else "fast or transient"
+    transients = draft.transients or ()
+    if not unique and not transients:
+        return
+    if kind.is_tracked and "route" in transients:
         raise ValueError(
-            f"kind {kind.name}: the field {name!r} is {what}, so it is read-only in a borrowed object; "
-            "make that object `me`, or change the field with ctx.call"
+            f"entity {kind.name}: a borrowed entity cannot teleport, walk or stop; do that "
+            "in one of its own methods, which you run with ctx.call"
         )
+    name = [*unique, *transients][0]
+    what = "unique" if unique else "fast or transient"
+    raise ValueError(
+        f"kind {kind.name}: the field {name!r} is {what}, so it is read-only in a borrowed object; "
+        "make that object `me`, or change the field with ctx.call"
+    )
 
 
 class CopyDraft:
@@ -105,7 +110,8 @@ class CopyDraft:
         self.live._draft = self
 
     def _large_values(self) -> dict[str, CopiedValue]:
-        kind, large = self.kind, {}
+        kind = self.kind
+        large = {}
         for name in kind.containers:
             if len(self._stored.get(name, b"")) >= LARGE_MAP_BYTES and name not in kind.public:
                 field = kind.fields[name]
@@ -126,7 +132,8 @@ class CopyDraft:
 
     def check(self, known: Parts | None) -> bool:
         """Find and check the changes, and return whether there are any; see `Draft.check`."""
-        kind, draft = self.kind, self._draft
+        kind = self.kind
+        draft = self._draft
         if self.edits is None:
             return True
         if not draft.used and self.live.__dict__ == draft.before and not draft.has_retyped(kind):
@@ -143,8 +150,11 @@ class CopyDraft:
         self.live._draft = None
 
     def _edit_entries(self) -> dict[str, Edit]:
-        kind, draft, attributes = self.kind, self._draft, self.live.__dict__
-        edits, size = {}, len(self._image.data or b"")
+        kind = self.kind
+        draft = self._draft
+        attributes = self.live.__dict__
+        edits = {}
+        size = len(self._image.data or b"")
         for name in kind.stored:
             if name in self._large and name in self.used:
                 edit = self._edit_large(name)
@@ -157,7 +167,10 @@ class CopyDraft:
             if edit is not None:
                 edits[name] = edit
                 size += self._large[name].size if name in self._large else len(edit.value)
-                size += -len(self._stored[name]) if name in self._stored else len(_pack(name))
+                if name in self._stored:
+                    size -= len(self._stored[name])
+                else:
+                    size += len(_pack(name))  # the field is newer than the image
         if size > OBJECT_BYTES:
             raise kind.too_large(bytes(size))
         return edits

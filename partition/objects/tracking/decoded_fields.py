@@ -53,7 +53,9 @@ class DecodedField(ContainerField):
     """The descriptor of a field that has a codec."""
 
     def __init__(self, kind: str, field: Field, default: Any) -> None:
-        name, codec, is_container = field.name, field.codec, field.type.container
+        name = field.name
+        codec = field.codec
+        is_container = field.type.container
         assert codec is not None
         decoder = Decoder(field.declared, codec)
 
@@ -61,9 +63,9 @@ class DecodedField(ContainerField):
             if not is_container or owner._draft is None:
                 return codec.decode(owner.__dict__[name])
             decoded = owner._decoded.get(name)
-            return (
-                decoded if decoded is not None and decoded.is_open else _open(owner, field, decoder)
-            ).value
+            if decoded is not None and decoded.is_open:
+                return decoded.value
+            return _open(owner, field, decoder).value
 
         def assign(owner: Object, value: Any) -> None:
             if not is_container or owner._draft is None:
@@ -95,7 +97,8 @@ def _open(owner: Object, field: Field, decoder: Decoder) -> Decoded:
     is_first_use = name not in owner._draft.used
     _use(owner, field)
     began = tracking_times.clock()
-    plain, baseline = owner.__dict__[name], owner._draft.used.get(name)
+    plain = owner.__dict__[name]
+    baseline = owner._draft.used.get(name)
     decoded: Decoded | None = owner._decoded.pop(name, None)  # the time limit may interrupt `reopen`
     if owner._invisible is not None and name in owner._invisible.parts:
         # The stored records have members that their class no longer declares; see `invisible`. Remember the
@@ -117,7 +120,9 @@ def _open(owner: Object, field: Field, decoder: Decoder) -> Decoded:
 
 def encode_fields(kind: Kind, live: Object, names: tuple[str, ...] | None = None) -> None:
     """Bring an object's attributes, or only these, up to date with the handler's changes."""
-    for name, decoded in live._decoded.items() if kind.codecs else ():
+    if not kind.codecs:
+        return
+    for name, decoded in live._decoded.items():
         if decoded.is_open and (names is None or name in names):
             began = tracking_times.clock()
             baseline, decoded.baseline = decoded.baseline, None  # a half-encoded value cannot be kept

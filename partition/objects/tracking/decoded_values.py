@@ -4,6 +4,13 @@ A small value is decoded and encoded as a whole in each transaction. A large lis
 only the items that may have changed are encoded. Those are then *stale*: the next transaction decodes them
 again, so that it sees what a restart would give it, and nothing that the plugin still holds.
 
+For example, a handler runs `me.items[3].count += 1` on a list of 1,000 dataclasses. `encode` finds that only
+item 3 differs from its fingerprint, and replaces that plain item. In the next transaction, `reopen` decodes
+item 3 again and keeps the other 999. Whenever `reopen` is unsure, the whole value is decoded instead.
+
+A value is *owned* if the plugin has no reference to it, so that it cannot change between transactions. That
+is read from reference counts, so a new variable here that holds a value or an item makes it look shared.
+
 Invariant: the items of a plain list are replaced, but never changed in place; `LargeList` relies on that.
 """
 
@@ -61,11 +68,14 @@ class Decoded:
 
     def reopen(self, plain: Any) -> bool:
         """Make the value equal the committed one for another transaction, and return whether that worked."""
-        is_current = self.can_be_kept and (self._is_owned() or self._can_be_shared()) and self._refresh(plain)
+        is_current = False
+        if self.can_be_kept and (self._is_owned() or self._can_be_shared()):
+            is_current = self._refresh(plain)
         self.has_changed = False
         return is_current
 
     def _refresh(self, plain: Any) -> bool:
+        """Decode the stale items again, or return False if the value cannot be brought up to date."""
         return False
 
     def _can_be_shared(self) -> bool:
@@ -94,8 +104,11 @@ class Decoder:
         codec = self._codec
         if self._items is None or not self.keeps(plain):
             return Decoded(codec, codec.decode(plain))
-        kept = _KeptList if codec.cls is list else _KeptMap if codec.cls is dict else _KeptSet
-        return kept(codec, self._items, plain)
+        if codec.cls is list:
+            return _KeptList(codec, self._items, plain)
+        if codec.cls is dict:
+            return _KeptMap(codec, self._items, plain)
+        return _KeptSet(codec, self._items, plain)
 
 
 class _Items:
@@ -103,7 +116,9 @@ class _Items:
 
     def __init__(self, type_: Type, codec: Codec) -> None:
         fingerprints = fingerprints_of(type_)
-        self.codec, self.mismatches, self._take = codec, fingerprints.mismatches, fingerprints.take
+        self.codec = codec
+        self.mismatches = fingerprints.mismatches
+        self._take = fingerprints.take
         self.are_mutable = not is_immutable(type_)
         self.decoder = Decoder(type_, codec) if codec.item else None
         records = (each for each in walk(type_) if isinstance(each, Record))
@@ -117,9 +132,10 @@ class _Items:
         """Return the decoded items and their fingerprints."""
         items = list(map(self.codec.decode, plains))
         fingerprints = self._take(items)
-        for at, item in enumerate(items if self._has_factories else ()):
-            if self.codec.encode(item) != plains[at]:
-                fingerprints[at] = UNKNOWN
+        if self._has_factories:
+            for at, item in enumerate(items):
+                if self.codec.encode(item) != plains[at]:
+                    fingerprints[at] = UNKNOWN
         return items, fingerprints
 
 
@@ -129,12 +145,14 @@ class _KeptList(Decoded):
     An ID can be reused, so it is only a guess at which fingerprint a moved item will match.
     """
 
-    can_be_kept, has_changed = True, False
+    can_be_kept = True
+    has_changed = False
 
     def __init__(self, codec: Codec, items: _Items, plain: list[Any]) -> None:
         super().__init__(codec, codec.decode(plain))
         self._items = items
-        self._ids, self._fingerprints = list(map(id, self.value)), items.first_fingerprints(self.value)
+        self._ids = list(map(id, self.value))
+        self._fingerprints = items.first_fingerprints(self.value)
         self._stale: list[int] = []
         self._was_owned = False
 
@@ -145,7 +163,8 @@ class _KeptList(Decoded):
 
     def encode(self, plain: Any) -> Any:
         self._was_owned = self._is_owned()
-        value, encode = self.value, self._items.codec.encode
+        value = self.value
+        encode = self._items.codec.encode
         if (ids := list(map(id, value))) != self._ids:
             self.has_changed = True
             self._rearrange(plain, ids)
@@ -158,20 +177,22 @@ class _KeptList(Decoded):
 
     def _rearrange(self, plain: list[Any], ids: list[int]) -> None:
         """Move the plain items and their fingerprints to where the decoded ones are now."""
-        sources = list(map(dict(zip(self._ids, count())).get, ids, repeat(-1)))
+        old_positions = dict(zip(self._ids, count()))
+        # A new item gets -1, which selects the placeholder at the end of each list below.
+        sources = list(map(old_positions.get, ids, repeat(-1)))
         moved = list(map([*plain, None].__getitem__, sources))
         fingerprints = list(map([*self._fingerprints, UNKNOWN].__getitem__, sources))
         plain[:], self._fingerprints, self._ids = moved, fingerprints, ids
 
     def _refresh(self, plain: Any) -> bool:
-        value, stale = self.value, self._stale
+        value = self.value
+        stale = self._stale
         if len(value) != len(plain) or (self.has_changed and not self.is_committed):
             return False
         if not (self.is_committed and self._was_owned):  # it may have changed since `encode`
             stale = self._items.mismatches(value, self._fingerprints, OWNED)
-        for at, item, fingerprint in zip(
-            stale, *self._items.decode([plain[at] for at in stale]), strict=True
-        ):
+        items, fingerprints = self._items.decode([plain[at] for at in stale])
+        for at, item, fingerprint in zip(stale, items, fingerprints, strict=True):
             value[at], self._ids[at], self._fingerprints[at] = item, id(item), fingerprint
         self._was_owned = False
         return True
@@ -180,12 +201,14 @@ class _KeptList(Decoded):
 class _KeptMap(Decoded):
     """Has a fingerprint for each entry of the plain map, in the same order. A *name* is a key of that map."""
 
-    can_be_kept, has_changed = True, False
+    can_be_kept = True
+    has_changed = False
 
     def __init__(self, codec: Codec, items: _Items, plain: dict[str, Any]) -> None:
         super().__init__(codec, watched(codec.decode(plain), nested=items.are_mutable))
         assert codec.decode_key is not None
-        self._items, self._decode_key = items, codec.decode_key
+        self._items = items
+        self._decode_key = codec.decode_key
         fingerprints = items.first_fingerprints(dict.values(self.value))
         self._fingerprints = dict(zip(self.value, fingerprints, strict=True))
         self._stale: dict[Any, str] = {}
@@ -201,9 +224,14 @@ class _KeptMap(Decoded):
 
     def encode(self, plain: Any) -> Any:
         self._was_owned = self._is_owned()
-        changed = self._mismatches(plain) if self.can_be_kept and self._update_keys(plain) else None
+        changed = None
+        if self.can_be_kept:
+            has_same_keys = self._update_keys(plain)
+            if has_same_keys:
+                changed = self._mismatches(plain)
         if changed is None:
-            self.has_changed, self.can_be_kept = True, False
+            self.has_changed = True
+            self.can_be_kept = False
             return self.codec.encode(self.value)
         if not changed:
             return plain
@@ -224,10 +252,12 @@ class _KeptMap(Decoded):
 
     def _update_keys(self, plain: dict[str, Any]) -> bool:
         """Give the plain map the keys of the value, and return whether that was possible."""
-        value, fingerprints = self.value, self._fingerprints
+        value = self.value
+        fingerprints = self._fingerprints
         if type(value) is not dict:
             removed = list(filter(fingerprints.__contains__, value.removed))
         elif all(map(is_, filter(value.__contains__, fingerprints), value)):
+            # The handler has assigned a new map, which begins with the remaining keys in their old order.
             removed = list(fingerprints.keys() - value.keys())
         else:
             return False
@@ -250,18 +280,25 @@ class _KeptMap(Decoded):
 
     def _mismatches(self, plain: dict[str, Any]) -> dict[Any, str] | None:
         """Return the keys and names of the entries that may have changed, or None if a name is unknown."""
-        value, fingerprints, mismatches = self.value, self._fingerprints, self._items.mismatches
+        value = self.value
+        fingerprints = self._fingerprints
+        mismatches = self._items.mismatches
         if type(value) is dict or value.is_exposed:
-            found = mismatches(dict.values(value), fingerprints.values(), OWNED)
-            keys, names = (list(fingerprints), list(plain)) if found else ([], [])
-            return {keys[at]: names[at] for at in found}
+            positions = mismatches(dict.values(value), fingerprints.values(), OWNED)
+            if not positions:
+                return {}
+            keys = list(fingerprints)
+            names = list(plain)
+            return {keys[at]: names[at] for at in positions}
         keys = list(filter(fingerprints.__contains__, value.used))
-        found = mismatches(entries_at(value, keys), entries_at(fingerprints, keys), OWNED + 1)
-        changed = {keys[at]: plain_key(keys[at]) for at in found}
+        positions = mismatches(entries_at(value, keys), entries_at(fingerprints, keys), OWNED + 1)
+        changed = {keys[at]: plain_key(keys[at]) for at in positions}
         return changed if all(map(plain.__contains__, changed.values())) else None
 
     def _refresh(self, plain: Any) -> bool:
-        value, fingerprints, stale = self.value, self._fingerprints, self._stale
+        value = self.value
+        fingerprints = self._fingerprints
+        stale = self._stale
         is_encoded = self.is_committed and self._was_owned  # nothing can have changed since `encode`
         if not is_encoded and self._may_lack_entries():
             return False
@@ -276,14 +313,18 @@ class _KeptMap(Decoded):
                 return False
             stale |= changed
         for name in _last_keys(plain, len(plain) - settled):
-            stale[key := self._decode_key(name)] = name
+            key = self._decode_key(name)
+            stale[key] = name
             value[key] = fingerprints[key] = UNKNOWN
         if stale:
             self._decode_stale(plain)
         if type(value) is dict:
             self.value = watched(value, nested=self._items.are_mutable)
         self.value.forget()
-        self._stale, self._added, self._was_owned, self._has_removed = {}, set(), False, False
+        self._stale = {}
+        self._added = set()
+        self._was_owned = False
+        self._has_removed = False
         return True
 
     def _can_be_shared(self) -> bool:
@@ -297,7 +338,8 @@ class _KeptMap(Decoded):
         )
 
     def _decode_stale(self, plain: dict[str, Any]) -> None:
-        value, stale = self.value, self._stale
+        value = self.value
+        stale = self._stale
         if (decoder := self._items.decoder) is not None:
             for key, entry in zip(list(stale), entries_at(plain, stale.values()), strict=True):
                 value[key] = self._fingerprints[key] = UNKNOWN  # the inner value must be its only owner
@@ -320,7 +362,8 @@ def _last_keys(entries: dict[Any, Any], number: int) -> list[Any]:
 class _KeptSet(Decoded):
     """The plain form of a set is a sorted list, to which its few changes are applied."""
 
-    can_be_kept, has_changed = True, False
+    can_be_kept = True
+    has_changed = False
 
     def __init__(self, codec: Codec, items: _Items, plain: list[Any]) -> None:
         value = codec.decode(plain)
@@ -331,9 +374,11 @@ class _KeptSet(Decoded):
     def encode(self, plain: Any) -> Any:
         if self.can_be_kept and not self._has_edits():
             return plain
-        self.has_changed, can_be_kept, self.can_be_kept = True, self.can_be_kept, False
-        with suppress(ValueError, TypeError, LookupError, AttributeError):  # the field's check explains these
-            self.can_be_kept = can_be_kept and self._edit(plain)
+        self.has_changed = True
+        if self.can_be_kept:
+            self.can_be_kept = False  # until the edit has succeeded
+            with suppress(ValueError, TypeError, LookupError, AttributeError):  # the field's check explains
+                self.can_be_kept = self._edit(plain)
         if self.can_be_kept:
             return plain
         self.intact = (0, 0)
@@ -346,11 +391,13 @@ class _KeptSet(Decoded):
         )
 
     def _edit(self, plain: list[Any]) -> bool:
-        value, codec = self.value, self._item
+        value = self.value
+        codec = self._item
         if value.is_rewritten or len(value.removed) + len(value.added) > MAX_SET_EDITS:
             return False
         for encoded in map(codec.encode, value.removed):
-            if plain[at := _position(plain, encoded)] != encoded:
+            at = _position(plain, encoded)
+            if plain[at] != encoded:
                 return False
             self._splice(plain, at, at + 1, [])
         for item in value.added:

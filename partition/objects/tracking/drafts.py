@@ -35,7 +35,8 @@ class ContainerField(property):
     """The descriptor of a field that may hold a list or map. `default` is the class attribute it replaces."""
 
     def __init__(self, field: Field, default: Any) -> None:
-        name, is_untyped = field.name, (ANY_MEMBER, "") in field.type.members
+        name = field.name
+        is_untyped = (ANY_MEMBER, "") in field.type.members
 
         def get(owner: Object) -> Any:
             draft = owner._draft
@@ -79,11 +80,13 @@ class Draft(Struct, eq=False):
 
     def use(self, field: Field) -> None:
         """Record the first use of a list or map, and create its baseline if it has none."""
-        name, live = field.name, self.live
+        name = field.name
+        live = self.live
         baseline = live._baselines.get(name)
         if baseline is None:
             if field.transient or live._invisible is None or name not in live._invisible.parts:
-                former, began = self.before[name], tracking_times.clock()
+                former = self.before[name]
+                began = tracking_times.clock()
                 baseline, value = new_baseline(field, former)
                 # In this order, because the time limit may interrupt a callback between any two steps.
                 self.before[name] = value
@@ -144,8 +147,10 @@ class Draft(Struct, eq=False):
         return is_stored_change
 
     def _check_constraints(self, kind: Kind, field: Field) -> None:
-        name, attributes = field.name, self.live.__dict__
-        baseline, update = self.used.get(name), (self.updates or {}).get(name)
+        name = field.name
+        attributes = self.live.__dict__
+        baseline = self.used.get(name)
+        update = (self.updates or {}).get(name)
         if update is not None and baseline is not None:
             value = attributes[name]
             assert field.violations is not None
@@ -169,7 +174,9 @@ class Draft(Struct, eq=False):
         self, kind: Kind, image: Image, known: Parts | None, watched: Container[int] = ()
     ) -> Change | None:
         """After `check`, return the change of the object's image, if there is one."""
-        live, before, updates = self.live, self.before, self.updates or {}
+        live = self.live
+        before = self.before
+        updates = self.updates or {}
         if known or None in self.used.values():
             began = tracking_times.clock()
             change = storing.store_whole(kind, live, self._possibly_changed(kind), image, known)
@@ -237,8 +244,8 @@ class Draft(Struct, eq=False):
                 baseline.restore(live.__dict__, before)
         live.__dict__ = before
         live._draft = None
-        if None in self.used.values() or (
-            live._invisible and self.used.keys() & live._invisible.parts.keys()
-        ):
+        lacks_baseline = None in self.used.values()
+        uses_invisible = live._invisible and self.used.keys() & live._invisible.parts.keys()
+        if lacks_baseline or uses_invisible:
             assert kind is not None and image is not None
             storing.reload_containers(kind, live, image)

@@ -48,13 +48,17 @@ class LargeMap:
         self._may_nest = not (field.transient or field.violations) and any(
             map(field.type.entry.narrowed, (list, dict))
         )
-        self._blocks = [] if field.transient else edit((), set(), {}, pack_entries(value, value))[0]
-        self.stored = b"" if field.transient else join_blocks(self._blocks, len(value))
+        self._blocks: list[Block] = []
+        self.stored = b""
+        if not field.transient:
+            self._blocks, _ = edit((), set(), {}, pack_entries(value, value))
+            self.stored = join_blocks(self._blocks, len(value))
 
     def begin(self, value: WatchedMap) -> None:
         """Start a transaction."""
-        for key in self._used_inner(value) if self._inner else ():
-            self._inner[key].begin(self._inner_values[key])
+        if self._inner:
+            for key in self._used_inner(value):
+                self._inner[key].begin(self._inner_values[key])
         value.forget()
 
     def _used_inner(self, value: WatchedMap) -> list[str]:
@@ -75,7 +79,8 @@ class LargeMap:
             return True
 
     def compare(self, attributes: Attributes, before: Attributes) -> Update | None:
-        field, exact = self._field, self._exact
+        field = self._field
+        exact = self._exact
         if not owns_field(attributes, before, field.name):
             attributes[field.name] = self._adopt(attributes[field.name])
         value: WatchedMap = attributes[field.name]
@@ -138,15 +143,16 @@ class LargeMap:
         for key in self._used_inner(value):
             if key in removed:
                 continue
-            if (
-                isinstance(value[key], dict)
-                if type(self._inner[key]) is LargeMap
-                else type(value[key]) is list
-            ):
+            # No variable may hold the entry, because `compare` counts the references to it.
+            if type(self._inner[key]) is LargeMap:
+                has_same_form = isinstance(value[key], dict)
+            else:
+                has_same_form = type(value[key]) is list
+            if has_same_form:
                 if update := self._inner[key].compare(value, self._inner_values):
                     updates[key] = update
                 self._inner_values[key] = value[key]
-            else:
+            else:  # the handler has replaced a list by a number, for example, so the inner baseline goes
                 self._restore_inner({}, key)
                 self._exact[key] = pack_exact(normalized(self._inner_values[key]))
                 del self._inner[key], self._inner_values[key]
@@ -185,12 +191,16 @@ class LargeMap:
         adopted.is_exposed = True
         existing = [key for key in self._exact if key in value]
         is_in_order = list(islice(value, len(existing))) == existing and {str}.issuperset(map(type, value))
-        adopted.removed.update(self._exact.keys() - existing if is_in_order else self._exact)
+        if is_in_order:
+            adopted.removed.update(self._exact.keys() - existing)
+        else:
+            adopted.removed.update(self._exact)  # all entries count as removed and added again
         return adopted
 
     def _renew(self, value: WatchedMap, existing: list[str], added: list[str]) -> dict[str, bytes]:
         """Check these entries and replace them by copies. Returns the exact form of those that changed."""
-        field, keys = self._field, existing + added
+        field = self._field
+        keys = existing + added
         type_ = field.type.values
         assert type_ is not None
         former: list[Any] = [*map(self._exact.__getitem__, existing), *repeat(None, len(added))]
@@ -230,7 +240,8 @@ class LargeMap:
         return True
 
     def restore(self, attributes: Attributes, before: Attributes) -> None:
-        name, exact = self._field.name, self._exact
+        name = self._field.name
+        exact = self._exact
         if not owns_field(attributes, before, name) or before[name].removed or before[name].is_exposed:
             entries = zip(exact, unpack_exact(_as_list(exact.values())), strict=True)
             before[name] = watched(dict(entries), nested=self._field.type.nested)

@@ -134,16 +134,17 @@ def store_whole(
     """Check and copy the stored fields among `names`, and return the change, if any."""
     _unwatch(live, [name for name in names if name in kind.containers])
     check_fields(kind, live, [name for name in names if name not in kind.transients])
-    if constrained := [
-        each for each in kind.constrained if each.name in names and each.name in kind.containers
-    ]:
+    constrained = [each for each in kind.constrained if each.name in names and each.name in kind.containers]
+    if constrained:
         former = kind.load(image).__dict__
         for field in constrained:
             field.check_constraints(kind.name, live.__dict__[field.name], former[field.name])
     data = _pack_whole(kind, live, known)
     _copy_containers(kind, live, [name for name in names if name in kind.containers], data)
-    # A migrated object is written only if it was changed: compare with the stored one after its migration.
-    if data == (kind.pack(kind.load(image)) if kind.translated or _is_migrated(kind, image) else image.data):
+    unchanged = image.data
+    if kind.translated or _is_migrated(kind, image):
+        unchanged = kind.pack(kind.load(image))  # a migration alone is no reason to write the object
+    if data == unchanged:
         return None
     return Change(Image(image.oid, kind.name, kind.schema, data), kind, live)
 

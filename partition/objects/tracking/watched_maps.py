@@ -123,9 +123,14 @@ def unwatched(value: Any) -> Any:
     """Replace the watched maps in a value by plain ones. Unlike `normalized`, copy nothing else."""
     if isinstance(value, WatchedMap):
         value = value.plain()
-    for key, item in (
-        value.items() if type(value) is dict else enumerate(value if type(value) is list else ())
-    ):
+    children: Iterable[tuple[Any, Any]]
+    if type(value) is dict:
+        children = value.items()
+    elif type(value) is list:
+        children = enumerate(value)
+    else:
+        return value
+    for key, item in children:
         if type(item) not in IMMUTABLE_TYPES:
             value[key] = unwatched(item)
     return value
