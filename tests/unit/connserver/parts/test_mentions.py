@@ -177,7 +177,7 @@ def test_an_export_has_the_players_own_data_only() -> None:
     reply: Any = ann.call("game.export")
     data = reply["data"]
     assert data["game.profile.export"]["name"] == "Ann Marlow"
-    assert data["game.friends.export"] == {"friends": ["bob"], "requests": []}
+    assert data["game.friends.export"] == {"friends": ["bob"], "requests": ["fan"]}
     assert data["game.blocks.export"] == {"blocked": ["eve"]}
     channels = data["game.chat.export-lines"].values()
     assert {channel["room"]: len(channel["lines"]) for channel in channels} == dict.fromkeys(ROOMS, 1)
