@@ -28,7 +28,8 @@ def account_token(player: str) -> str:
 def new_order_id(ctx: Context, player: str) -> str:
     """Return a positive 63-bit number. A counter would repeat after a restore."""
     unique = digest(f"{player} {ctx.now} {ctx.random.random()}")  # a game can seed `ctx.random`
-    return _tagged(int(unique, 16) % (2 ** (63 - TAG_BITS) - 1) + 1)
+    largest = 2 ** (63 - TAG_BITS) - 1
+    return _tagged(1 + int(unique, 16) % largest)
 
 
 def is_own_order(order_id: str) -> bool:
@@ -37,7 +38,8 @@ def is_own_order(order_id: str) -> bool:
 
 
 def _tagged(number: int) -> str:
-    return str(number << TAG_BITS | int(digest(f"{cluster_name()} {number}"), 16) % 2**TAG_BITS)
+    tag = int(digest(f"{cluster_name()} {number}"), 16) % 2**TAG_BITS
+    return str((number << TAG_BITS) | tag)
 
 
 class Catalog:
@@ -62,19 +64,23 @@ class Catalog:
             if not isinstance(product, Product):
                 raise ValueError(f"purchases {name}: write the product {key} as Product(goods=…)")
             outgoing_fields({"goods": dict(product.goods)}, f"the product {key}")
-        self.products, self.not_before = products, not_before
-        self.restores_unlocks, self.reconciles = restore_unlocks, reconcile
-        self._buyer, self._tester_role = buyer, tester_role
+        self.products = products
+        self.not_before = not_before
+        self.restores_unlocks = restore_unlocks
+        self.reconciles = reconcile
+        self._buyer = buyer
+        self._tester_role = tester_role
         self.stores: dict[str, StoreJobs] = {}
         for store in stores:
             jobs = StoreJobs(plugin, name, store, products)
-            if self.stores.setdefault(store.name, jobs) is not jobs:
+            if store.name in self.stores:
                 raise ValueError(f"purchases {name}: two stores have the name {store.name}; remove one")
+            self.stores[store.name] = jobs
             if jobs.takes_orders and buyer is None:
                 raise ValueError(f"purchases {name}: {store.name} needs `buyer`, such as `accounts.subject`")
         self._access = {store.name: self._sandbox_access(name, store) for store in stores}
-        names = [provider.name for provider in plugin.providers if isinstance(provider, Store)]
-        if shared := self.stores.keys() & names:
+        other_shops_stores = [provider.name for provider in plugin.providers if isinstance(provider, Store)]
+        if shared := self.stores.keys() & other_shops_stores:
             raise ValueError(
                 f"purchases {name}: another `Purchases` has the store {min(shared)}, and both would deliver "
                 "its receipts; merge their catalogs"
@@ -88,7 +94,8 @@ class Catalog:
         self.shop = Shop(name, frozenset(sold), not_before, stores=frozenset(self.stores))
 
     def _sandbox_access(self, shop: str, store: Store) -> SandboxAccess:
-        access, takes_orders = store.sandbox_access, isinstance(store, OrderingStore)
+        access = store.sandbox_access
+        takes_orders = isinstance(store, OrderingStore)
         if access is None:  # a role for another store's testers must not make orders free
             return "nobody" if takes_orders and len(self.stores) > 1 else "testers"
         option = f"purchases {shop}: {store.name}: sandbox_access={access!r}"
@@ -112,7 +119,9 @@ class Catalog:
 
     def buyer(self, ctx: Context, me: Object, store: str) -> str:
         """Return a player's ID in an `OrderingStore`, or ""."""
-        return self._buyer(ctx, me, store) if self._buyer and self.takes_orders(store) else ""
+        if not self._buyer or not self.takes_orders(store):
+            return ""
+        return self._buyer(ctx, me, store)
 
     def may_test(self, ctx: Context, me: Object, store: str) -> bool:
         """Whether a player's test purchases count in a store."""
@@ -128,12 +137,12 @@ class Catalog:
 
     def is_unlock(self, record: PurchaseRecord) -> bool:
         """Whether a purchase's product was permanent, or has been made so since."""
-        return record.permanent or self.products.get(self.product_of(record), Product()).permanent
+        if record.permanent:
+            return True
+        product = self.products.get(self.product_of(record))
+        return product is not None and product.permanent
 
     def in_effect(self, ctx: Context, me: Object, records: Iterable[PurchaseRecord]) -> list[PurchaseRecord]:
         """Leave out unlocks that have moved to another player, and test purchases that no longer count."""
-        return [
-            record
-            for record in records
-            if not record.is_moved and (not record.is_sandbox or self.may_test(ctx, me, record.store))
-        ]
+        unmoved = (record for record in records if not record.is_moved)
+        return [record for record in unmoved if not record.is_sandbox or self.may_test(ctx, me, record.store)]

@@ -9,7 +9,7 @@ from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment, Handlers
-from connserver.parts.purchases.kinds import UNFINISHED, describe, has_goods
+from connserver.parts.purchases.kinds import UNFINISHED, describe, has_goods, is_owned
 from connserver.parts.purchases.orders import Orders
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.recovery import Recovery
@@ -28,7 +28,8 @@ class Checkout(part.Part):
     def __init__(self, plugin: Plugin, name: str, catalog: Catalog, handlers: Handlers) -> None:
         self._catalog = catalog
         self.fulfillment = Fulfillment(plugin, name, catalog, handlers)
-        self._throttles, self._refusals = Throttles(plugin, name), Refusals(plugin, name)
+        self._throttles = Throttles(plugin, name)
+        self._refusals = Refusals(plugin, name)
         self._receipts = Receipts(plugin, name, catalog, self.fulfillment, self._throttles, self._refusals)
         self.recovery = Recovery(plugin, name, catalog, self.fulfillment, self._receipts)
         self.fulfillment.restores = Restores(plugin, name, self.fulfillment, self._receipts)
@@ -38,7 +39,8 @@ class Checkout(part.Part):
     @part.method("catalog")
     def _list(self, ctx: Context, me: Object, store: str) -> dict[str, Any] | Reply[dict[str, Any]]:
         """Return the `products` of a store, and the `account` token to pass to it with each purchase."""
-        job, buyer = self._catalog.store(store).currency, self._catalog.buyer(ctx, me, store)
+        job = self._catalog.store(store).currency
+        buyer = self._catalog.buyer(ctx, me, store)
         throttle = self._throttles.find(ctx, me)
         currency = throttle.currencies.get(f"{store} {buyer}") if throttle else None
         if buyer and currency is None:
@@ -53,14 +55,17 @@ class Checkout(part.Part):
         self, ctx: Context, me: Object, result: Result, store: str, buyer: str
     ) -> dict[str, Any]:
         throttle = self._throttles.count(ctx, me, 1)
+        currency = ""
         if result.ok:
-            throttle.currencies[f"{store} {buyer}"] = result["currency"]
-        return self._show(ctx, me, store, result["currency"] if result.ok else "")
+            currency = result["currency"]
+            throttle.currencies[f"{store} {buyer}"] = currency
+        return self._show(ctx, me, store, currency)
 
     def _show(self, ctx: Context, me: Object, store: str, currency: str) -> dict[str, Any]:
         self.recovery.collect(ctx, me)
         self.fulfillment.owners.feeds.probe(ctx)
-        owned, products = self.fulfillment.owned(ctx, me), {}
+        owned = self.fulfillment.owned(ctx, me)
+        products = {}
         for product_id, key in self._catalog.store(store).products.items():
             product = self._catalog.products[key]
             products[key] = {
@@ -83,8 +88,9 @@ class Checkout(part.Part):
                 raise Refused("unsupported_receipt", f"a receipt has 1 to {MAX_RECEIPT_CHARS} characters")
             if not takes_orders:
                 return self._receipts.redeem(ctx, me, store, receipt)
-            for order in self.fulfillment.records(ctx, me.named, transaction=receipt.strip(), store=store):
-                return self._orders.redeem(ctx, me, order)
+            orders = self.fulfillment.records(ctx, me.named, transaction=receipt.strip(), store=store)
+            if orders:
+                return self._orders.redeem(ctx, me, orders[0])
             self.recovery.collect(ctx, me)  # a restore may have lost the order
             raise Refused(
                 "unknown_receipt", f"you have no such order; send the `receipt` of {self.name}.order"
@@ -95,12 +101,13 @@ class Checkout(part.Part):
     @part.guard("keep-buyer", "expiry")
     def _keep_buyer(self, ctx: Context, me: Object) -> None:
         for record in self.fulfillment.records(ctx, me.named):
-            is_order = self._catalog.takes_orders(record.store)
             is_abandoned = self.fulfillment.is_uncharged(record) and ctx.now - record.at > ABANDONED_S
             if record.state in UNFINISHED and not is_abandoned:
                 raise Refused("buying", "the player has an unfinished purchase")
-            # It was no payment. An order's unlock follows its identity instead.
-            if record.state == "delivered" and not (has_goods(record) or record.is_moved or is_order):
+            if self._catalog.takes_orders(record.store):
+                continue  # an ordered unlock follows its buyer's identity to the next player
+            # A delivery of goods counts as a payment, which keeps the guest anyway. This unlock had none.
+            if is_owned(record) and not has_goods(record):
                 raise Refused("buying", "the player holds a restored or shared unlock")
 
     def export(self, ctx: Context, me: Object) -> dict[str, list[dict[str, Any]]]:

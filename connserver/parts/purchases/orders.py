@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Annotated, Any, Final
 
 from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Result
@@ -35,7 +34,9 @@ class Orders(part.Part):
         throttles: Throttles,
         recovery: Recovery,
     ) -> None:
-        self._catalog, self._fulfillment, self._throttles = catalog, fulfillment, throttles
+        self._catalog = catalog
+        self._fulfillment = fulfillment
+        self._throttles = throttles
         self._recovery = recovery
         super().__init__(plugin, name)
 
@@ -51,8 +52,10 @@ class Orders(part.Part):
     ) -> Reply[PlacedOrder]:
         """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
         self._throttles.check(ctx, me)
-        entry, buyer = self._catalog.products.get(product), self._catalog.buyer(ctx, me, store)
-        if not (entry and entry.permanent and buyer):
+        entry = self._catalog.products.get(product)
+        buyer = self._catalog.buyer(ctx, me, store)
+        is_unlock = entry is not None and entry.permanent
+        if not is_unlock or not buyer:
             return self._place(ctx, me, store, product, quantity, language)
         unclaimed = self._fulfillment.owners.unclaimed  # the player may have paid for it before a restore
         order = {"store": store, "product": product, "quantity": quantity, "language": language}
@@ -63,8 +66,9 @@ class Orders(part.Part):
     def _on_listed(self, ctx: Context, me: Object, result: Result, order: dict[str, Any]) -> Reply | Result:
         if not result.ok and result.error != "not_found":
             return result
-        products = self._catalog.store(order["store"]).products
-        if result.ok and order["product"] in map(products.get, result["products"]):
+        catalog_keys = self._catalog.store(order["store"]).products
+        unclaimed_ids = result["products"] if result.ok else []
+        if any(catalog_keys.get(product_id) == order["product"] for product_id in unclaimed_ids):
             self._recovery.collect(ctx, me)
             return Result.of(None, Refused("already_owned", f"you have bought {order['product']} before"))
         self._throttles.check(ctx, me)
@@ -81,6 +85,7 @@ class Orders(part.Part):
         *,
         replaced: Ref[Object] | None = None,
     ) -> Reply[Any]:
+        """Create an order. `replaced`: the open order that this request has already tried to cancel."""
         jobs = self._catalog.store(store)
         if not jobs.takes_orders:
             raise Refused("unknown_store", f"{store} takes no orders: buy there, and call {self.name}.redeem")
@@ -89,29 +94,45 @@ class Orders(part.Part):
         is_permanent = self._catalog.products[product].permanent
         if is_permanent and quantity > 1:
             raise Refused("bad_quantity", f"{product} is permanent, so its quantity must be 1")
-        earlier = self._unpaid_unlock(ctx, me, product) if is_permanent else None
-        if not (buyer := self._catalog.buyer(ctx, me, store)):
+        same_unlock = None
+        if is_permanent:
+            same_unlock = self._unpaid_unlock(ctx, me, product)
+        buyer = self._catalog.buyer(ctx, me, store)
+        if not buyer:
             raise Refused("not_linked", f"sign in with {store} before buying there")
-        oldest = self._limit_unpaid(ctx, me, store)
-        if earlier := earlier or oldest:
-            if not self._catalog.takes_orders(earlier.store):
-                raise Refused("order_pending", f"your payment for {product} in {earlier.store} is pending")
-            if replaced or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
-                reason = f"you have an open order for {earlier.product}; approve it, or order again later"
-                raise Refused("order_pending", reason, retry_after_ms=round(1000 * REPLACE_AFTER_S))
-            self._throttles.count(ctx, me, RETRY_WEIGHT)
-            earlier.is_replaced = True  # the player may have approved it, so the store is asked first
+        surplus_order = self._limit_unpaid(ctx, me, store)
+        earlier = same_unlock or surplus_order
+        if earlier is not None:
             order = {"store": store, "product": product, "quantity": quantity, "language": language}
-            return ctx.call(
-                earlier, self._fulfillment.advance, then=self._on_replaced, order=order, replaced=earlier.ref
-            )
+            return self._replace(ctx, me, earlier, order, has_tried=replaced is not None)
         self._fulfillment.owners.feeds.probe(ctx)
-        order_id, is_sandbox = new_order_id(ctx, me.named), self._catalog.may_test(ctx, me, store)
+        order_id = new_order_id(ctx, me.named)
+        is_sandbox = self._catalog.may_test(ctx, me, store)
         record = self._fulfillment.create(
             ctx, me, store, product, order_id, receipt=order_id, quantity=quantity, is_sandbox=is_sandbox
         )
-        options: dict[str, Any] = {"then": self._on_replacement, "replaced": replaced} if replaced else {}
-        return ctx.call(record, self._fulfillment.create_order, buyer=buyer, language=language, **options)
+        arguments: dict[str, Any] = {"buyer": buyer, "language": language}
+        if replaced is not None:
+            arguments |= {"then": self._on_replacement, "replaced": replaced}
+        return ctx.call(record, self._fulfillment.create_order, **arguments)
+
+    def _replace(
+        self, ctx: Context, me: Object, earlier: PurchaseRecord, order: dict[str, Any], *, has_tried: bool
+    ) -> Reply:
+        """Cancel a pending purchase that is in the way of an order, and then place that order."""
+        if not self._catalog.takes_orders(earlier.store):
+            raise Refused(
+                "order_pending", f"your payment for {order['product']} in {earlier.store} is pending"
+            )
+        is_on_screen = 0 <= ctx.now - earlier.at < REPLACE_AFTER_S
+        if has_tried or is_on_screen:
+            reason = f"you have an open order for {earlier.product}; approve it, or order again later"
+            raise Refused("order_pending", reason, retry_after_ms=round(1000 * REPLACE_AFTER_S))
+        self._throttles.count(ctx, me, RETRY_WEIGHT)
+        earlier.is_replaced = True  # the player may have approved it, so the store is asked first
+        return ctx.call(
+            earlier, self._fulfillment.advance, then=self._on_replaced, order=order, replaced=earlier.ref
+        )
 
     @part.internal("replaced")
     def _on_replaced(
@@ -123,8 +144,11 @@ class Orders(part.Part):
 
     @part.internal("replacement-ordered")
     def _on_replacement(self, ctx: Context, me: Object, result: Result, replaced: Ref[Object]) -> Result:
+        if result.ok:
+            return result
         # Steam can refuse a second order, and the player can then still approve the first.
-        if not result.ok and (order := ctx.objects.get(replaced, self._fulfillment.Record)):
+        order = ctx.objects.get(replaced, self._fulfillment.Record)
+        if order is not None:
             self._reopen(ctx, me, order)
         return result
 
@@ -132,16 +156,25 @@ class Orders(part.Part):
         """Take back the replacement of an order, unless the player could then pay twice."""
         if order.state != "cancelled" or not order.is_replaced:
             return
-        with suppress(Refused):
-            if not (order.permanent and self._unpaid_unlock(ctx, me, self._catalog.product_of(order))):
-                order.state, order.receipt, order.is_replaced = "pending", order.transaction, False
-                order.problem, order.retry_s = "", FIRST_RETRY_S
-                self._fulfillment.watch(ctx, order, FIRST_RETRY_S)
+        if order.permanent:
+            records = self._records_of(ctx, me, self._catalog.product_of(order))
+            if any(record.state == "pending" or record.state in BOUGHT for record in records):
+                return
+        order.state = "pending"
+        order.receipt = order.transaction
+        order.is_replaced = False
+        order.problem = ""
+        order.retry_s = FIRST_RETRY_S
+        self._fulfillment.watch(ctx, order, FIRST_RETRY_S)
+
+    def _records_of(self, ctx: Context, me: Object, product: str) -> list[PurchaseRecord]:
+        """Return the player's purchases of a product that are in effect, from all stores."""
+        records = self._catalog.in_effect(ctx, me, self._fulfillment.records(ctx, me.named))
+        return [record for record in records if self._catalog.product_of(record) == product]
 
     def _unpaid_unlock(self, ctx: Context, me: Object, product: str) -> PurchaseRecord | None:
         """Return a player's pending purchase of an unlock. Refuses if they have bought it."""
-        records = self._catalog.in_effect(ctx, me, self._fulfillment.records(ctx, me.named))
-        records = [record for record in records if self._catalog.product_of(record) == product]
+        records = self._records_of(ctx, me, product)
         if any(record.state in BOUGHT for record in records):
             raise Refused("already_owned", f"{product} can be bought only once")
         return next((record for record in records if record.state == "pending"), None)
@@ -154,10 +187,12 @@ class Orders(part.Part):
         if len(recent) >= MAX_UNPAID_ORDERS:
             wait_ms = round(1000 * (THROTTLE_S - max(recent)))
             raise Refused("wait", "too many unpaid orders; try again later", retry_after_ms=wait_ms)
-        if any(order.has_failed and ctx.now - order.at < THROTTLE_S for order in orders):
+        is_retry = any(order.has_failed and ctx.now - order.at < THROTTLE_S for order in orders)
+        if is_retry:  # failed orders are exempt from the limit above, so the throttle bounds them
             self._throttles.count(ctx, me, RETRY_WEIGHT)
         cancelled = [order for order in orders if order.state == "cancelled" and not order.is_confirmed]
-        cancelled.sort(key=lambda order: not order.has_failed)  # a replaced one can still be reopened
+        # Failed orders are deleted first, because a replaced one can still be reopened.
+        cancelled.sort(key=lambda order: not order.has_failed)
         for order in cancelled[:-MAX_CANCELLED_ORDERS]:
             ctx.objects.delete(order)
         pending = [order for order in orders if order.state == "pending"]

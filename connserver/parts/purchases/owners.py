@@ -13,11 +13,11 @@ from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, is_own_order
-from connserver.parts.purchases.kinds import PurchaseOwner, owner_name
+from connserver.parts.purchases.kinds import PurchaseOwner, current_holder, owner_name
 from connserver.parts.purchases.refunds import RefundFeeds
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Refund, Transaction
-from connserver.parts.purchases.unclaimed import Unclaimed, unclaimed_entry
+from connserver.parts.purchases.unclaimed import EntryState, Unclaimed, unclaimed_entry
 
 REASON_WAIT_S: Final = 300.0
 """Only the report of refunds says which are chargebacks, so a refund in a receipt waits this long for it."""
@@ -36,13 +36,15 @@ class Status:
 
 
 def _status(owner: PurchaseOwner, record: Ref[Object]) -> dict[str, Any]:
-    is_restored, is_moved = (
-        record != owner.record,
-        owner.is_moving or record != (owner.holder or owner.record),
+    status = Status(
+        refunded=owner.refunded,
+        refund_reason=owner.refund_reason,
+        reversed_at=owner.reversed_at,
+        is_restored=record != owner.record,
+        is_moved=owner.is_moving or record != current_holder(owner),
+        moves=owner.moves,
     )
-    return asdict(
-        Status(owner.refunded, owner.refund_reason, owner.reversed_at, is_restored, is_moved, owner.moves)
-    )
+    return asdict(status)
 
 
 class Owners(part.Part):
@@ -51,7 +53,8 @@ class Owners(part.Part):
     _Owner = PurchaseOwner
 
     def __init__(self, plugin: Plugin, name: str, catalog: Catalog, on_status: Callable[..., Any]) -> None:
-        self._catalog, self._on_status = catalog, on_status
+        self._catalog = catalog
+        self._on_status = on_status
         self.unclaimed = Unclaimed(plugin, name)
         self.feeds = RefundFeeds(plugin, name, catalog, self.report)
         super().__init__(plugin, name)
@@ -71,7 +74,7 @@ class Owners(part.Part):
         else:
             ctx.call(owner, self._on_sale, store=store, sale=news, receipt=receipt)
 
-    def _tell(self, ctx: Context, owner: PurchaseOwner, target: Ref[Object], **options: Any) -> Reply:
+    def _send_status(self, ctx: Context, owner: PurchaseOwner, target: Ref[Object], **options: Any) -> Reply:
         status = _status(owner, target)
         return ctx.call(
             target,
@@ -96,26 +99,33 @@ class Owners(part.Part):
     ) -> dict[str, Any] | Reply:
         """Give the goods to the first record, and an unlock to the latest. Answers with its `Status`."""
         if me.record is None:
-            me.record, me.product_id, me.quantity = record, product_id, quantity
+            me.record = record
+            me.product_id = product_id
+            me.quantity = quantity
             self._unlist(ctx, me)
-        holder = me.holder or me.record
+        holder = current_holder(me)
+        assert holder is not None
         if not may_restore and record not in (me.record, holder):
             raise refusal("receipt_taken")
         if me.is_moving:
             raise Refused("wait", "this purchase is being restored; try again", retry_after_ms=1000)
         if record == holder or not may_restore:
             return _status(me, record)
-        me.is_moving, me.moves = True, me.moves + 1
-        return self._tell(ctx, me, holder, then=self._on_released, missing_ok=True, record=record)
+        # The holder loses the unlock first, so that two players never have it at once.
+        me.is_moving = True
+        me.moves += 1
+        return self._send_status(ctx, me, holder, then=self._on_released, missing_ok=True, record=record)
 
     @part.internal("released")
     def _on_released(
         self, ctx: Context, me: PurchaseOwner, result: Result, record: Ref[Object]
     ) -> dict[str, Any] | Result:
-        me.is_moving, me.moves = False, me.moves + 1
+        me.is_moving = False
+        me.moves += 1
         if not result.ok:
             return result
-        me.holder, me.is_orphaned = record, False
+        me.holder = record
+        me.is_orphaned = False
         self._unlist(ctx, me)
         return _status(me, record)
 
@@ -131,9 +141,11 @@ class Owners(part.Part):
     ) -> None:
         """Free the goods that an erased player was still owed, or else an unlock."""
         if is_owed and me.record in (None, record):
-            me.record, me.holder = None, None if me.holder == record else me.holder
+            me.record = None
+            if me.holder == record:
+                me.holder = None
             self._on_sale(ctx, me, store, sale, is_requested=True)
-        elif record == (me.holder or me.record) and self._catalog.restores_unlocks:
+        elif record == current_holder(me) and self._catalog.restores_unlocks:
             me.is_orphaned = True
             if sale.buyer:  # other stores have receipts to restore it with
                 self._on_sale(ctx, me, store, sale, is_requested=True)
@@ -150,7 +162,10 @@ class Owners(part.Part):
         receipt: str = "",
         is_requested: bool = False,
     ) -> str | Reply:
-        """List a paid sale that has no record, or say why not. `is_requested`: even if it was before."""
+        """List a paid sale that has no record, and answer with its `EntryState` or an `_obstacle`.
+
+        `is_requested`: an operator or `give_up` asks for this, so the sale is listed even if it was before.
+        """
         if sale.refunded > max(me.refunded, me.expected_refund):
             me.expected_refund = sale.refunded
             ctx.timer("refund").set(
@@ -162,36 +177,49 @@ class Owners(part.Part):
         if me.was_listed and not is_requested:
             return "listed"
         buyer = sale.account.lower()
-        if sale.buyer and (is_requested or is_own_order(sale.id)):
-            buyer = f"{store} {sale.buyer}"
+        if sale.buyer:
+            # A store also reports the orders of the game's other clusters, which have delivered them.
+            is_owed_here = is_requested or is_own_order(sale.id)
+            if is_owed_here:
+                buyer = f"{store} {sale.buyer}"
         self._unlist(ctx, me)
-        me.was_listed, me.quantity = True, sale.quantity
+        me.was_listed = True
+        me.quantity = sale.quantity
         me.listed_in = self.unclaimed.list_of(ctx, buyer or me.named)
         self.feeds.watch(ctx, store, is_sandbox=False)
-        if not me.is_orphaned:
+        state: EntryState
+        if me.is_orphaned:
+            state = "unlock"
+        else:
+            state = "waiting" if buyer else "listed"
             problem = "no player has received a paid purchase; see `cs-cluster purchase list`"
             ctx.log.warning(problem, store=store, id=sale.id, product=sale.product)
-        entry = unclaimed_entry(store, sale, "unlock" if me.is_orphaned else "waiting" if buyer else "listed")
         return ctx.call(
             me.listed_in,
             self.unclaimed.add,
             then=self._on_listed,
             key=me.named,
-            entry=entry,
+            entry=unclaimed_entry(store, sale, state),
             receipt=receipt,
             token=sale.token,
         )
 
     def _obstacle(self, owner: PurchaseOwner, sale: Transaction, *, is_requested: bool) -> str:
-        obstacles = {
-            "refunded": max(owner.refunded, sale.refunded) >= sale.quantity,
-            "already_redeemed": owner.record is not None and not (owner.is_orphaned and is_requested),
-            sale.state: sale.state != "paid",
-            "sandbox": sale.is_sandbox,
-            "shared": sale.is_shared,
-            "too_old": (sale.at or 0) < self._catalog.not_before,
-        }
-        return next((code for code, applies in obstacles.items() if applies), "")
+        """Return the code of the reason why a sale is owed to nobody, or "" if it can be listed."""
+        if max(owner.refunded, sale.refunded) >= sale.quantity:
+            return "refunded"
+        is_offered_again = owner.is_orphaned and is_requested
+        if owner.record is not None and not is_offered_again:
+            return "already_redeemed"
+        if sale.state != "paid":
+            return sale.state
+        if sale.is_sandbox:
+            return "sandbox"
+        if sale.is_shared:
+            return "shared"
+        if (sale.at or 0) < self._catalog.not_before:
+            return "too_old"
+        return ""
 
     @part.internal("listed")
     def _on_listed(
@@ -204,12 +232,15 @@ class Owners(part.Part):
 
     @part.internal("find-holder")
     def _find_holder(self, ctx: Context, me: PurchaseOwner) -> dict[str, Any]:
-        return {"record": me.holder or me.record}
+        """Tell `cs-cluster purchase` which record has this purchase."""
+        return {"record": current_holder(me)}
 
     @part.internal("read-listed")
     def read_listed(self, ctx: Context, me: PurchaseOwner) -> dict[str, Any] | Reply:
         """Answer like `Unclaimed.read`, with only this purchase."""
-        return ctx.call(me.listed_in, self.unclaimed.read, only=me.named) if me.listed_in else {"entries": []}
+        if me.listed_in is None:
+            return {"entries": []}
+        return ctx.call(me.listed_in, self.unclaimed.read, only=me.named)
 
     def _unlist(self, ctx: Context, owner: PurchaseOwner) -> None:
         if owner.listed_in is not None:
@@ -228,30 +259,45 @@ class Owners(part.Part):
         store: str = "",
         refund: dict[str, Any] | None = None,
     ) -> None:
-        at = (refund or {}).get("at") or 0.0
-        is_current = not 0 < at <= me.reversed_at
-        is_new = is_current and units > me.refunded
+        """Note that `units` are refunded in total, or with 0 that a refund is reversed, and tell the records.
+
+        Reports repeat, and arrive in any order. `refund` is the `Refund`, unless only a sale has shown it.
+        """
+        at = 0.0  # only stores that can reverse refunds give a time
+        if refund and refund.get("at"):
+            at = refund["at"]
+        is_outdated = 0 < at <= me.reversed_at
+        is_new = not is_outdated and units > me.refunded
         if is_new:
-            me.refunded, me.refund_reason, me.is_reversible = units, reason, True
+            me.refunded = units
+            me.refund_reason = reason
+            me.is_reversible = True
             if units >= me.quantity:
                 self._unlist(ctx, me)
-        elif is_current and reason == "chargeback":
+        elif not is_outdated and reason == "chargeback":  # a sale may have shown it first, without its reason
             me.refund_reason = reason
+
         if units:
             me.refunded_at = max(me.refunded_at, at)
-        elif is_current and at > me.refunded_at:
+        elif not is_outdated and at > me.refunded_at:
             self._reverse(ctx, me, at)
-        if me.record is not None and is_new:
-            self._tell(ctx, me, me.record, then=self._on_forwarded, store=store, refund=refund)
-        elif me.record is not None:
-            self._tell(ctx, me, me.record, missing_ok=True)
+
+        if me.record is not None:
+            if is_new:  # the `then` notices an erased player, which must happen only once for a refund
+                self._send_status(ctx, me, me.record, then=self._on_forwarded, store=store, refund=refund)
+            else:
+                self._send_status(ctx, me, me.record, missing_ok=True)
         if me.holder is not None and me.holder != me.record:
-            self._tell(ctx, me, me.holder, missing_ok=True)
+            self._send_status(ctx, me, me.holder, missing_ok=True)
 
     def _reverse(self, ctx: Context, owner: PurchaseOwner, at: float) -> None:
-        if owner.is_reversible or not owner.refunded:
-            owner.refunded, owner.expected_refund, owner.refund_reason, owner.reversed_at = 0, 0, "", at
-            ctx.timer("refund").cancel()
+        if owner.refunded and not owner.is_reversible:
+            return  # an operator may have returned the goods by hand
+        owner.refunded = 0
+        owner.expected_refund = 0
+        owner.refund_reason = ""
+        owner.reversed_at = at
+        ctx.timer("refund").cancel()
 
     @part.internal("refund-forwarded")
     def _on_forwarded(
@@ -269,11 +315,21 @@ class Owners(part.Part):
                 id=refund["id"],
                 reason=refund["reason"],
             )
-            if refund["reason"] == "chargeback" and refund["buyer"] and me.quantity:
-                units = min(me.refunded, me.quantity)
-                sale = Transaction(id=refund["id"], product=me.product_id, quantity=units, at=ctx.now)
-                me.listed_in = self.unclaimed.list_of(ctx, f"{store} {refund['buyer']}")
-                entry = unclaimed_entry(store, sale, "chargeback")
-                ctx.call(me.listed_in, self.unclaimed.add, key=me.named, entry=entry)
+            if refund["reason"] == "chargeback":
+                self._list_chargeback(ctx, me, store, refund)
         elif not result.ok and me.record is not None:  # without a `then`, another failure is parked
-            self._tell(ctx, me, me.record, missing_ok=True)
+            self._send_status(ctx, me, me.record, missing_ok=True)
+
+    def _list_chargeback(
+        self, ctx: Context, owner: PurchaseOwner, store: str, refund: dict[str, Any]
+    ) -> None:
+        """Keep an erased player's chargeback for the next player with the buyer's identity."""
+        if not refund["buyer"]:  # only an `OrderingStore` names the buyer
+            return
+        if not owner.quantity:  # an earlier release did not store what was bought
+            return
+        units = min(owner.refunded, owner.quantity)
+        sale = Transaction(id=refund["id"], product=owner.product_id, quantity=units, at=ctx.now)
+        owner.listed_in = self.unclaimed.list_of(ctx, f"{store} {refund['buyer']}")
+        entry = unclaimed_entry(store, sale, "chargeback")
+        ctx.call(owner.listed_in, self.unclaimed.add, key=owner.named, entry=entry)

@@ -69,13 +69,15 @@ class Purchases(part.Part):
         Purchases(plugin, "shop", verify=verify, deliver=deliver)
     """
 
-    @part.kind(
-        "claim",
-        undo="skip",
-        fixed=lambda self: {} if self._checkout else {RECEIPTS: Shop(self.name, verify=self._verify_receipt)},
-    )
+    def _reload_rules(self) -> dict[str, Any]:
+        """Mark the claims as this shop's redeemed receipts. With stores, `PurchaseOwner` has that mark."""
+        if self._checkout:
+            return {}
+        return {RECEIPTS: Shop(self.name, verify=self._verify_receipt)}
+
+    @part.kind("claim", undo="skip", fixed=_reload_rules)
     class Claim(Object):
-        owner: str = ""
+        owner: str = ""  # a hash of the purchase's ID and the login name of its player
         is_delivered: bool = False
 
     @part.kind("delivery", index=["player", "claim"], undo="skip")
@@ -116,12 +118,14 @@ class Purchases(part.Part):
                 reconcile=reconcile,
             )
             self._checkout = Checkout(plugin, name, shop, Handlers(deliver, on_refund, on_unlock))
-            if isinstance(accounts := getattr(buyer, "__self__", None), Accounts):
+            accounts = getattr(buyer, "__self__", None)
+            if isinstance(accounts, Accounts):  # the game has passed `buyer=accounts.subject`
                 accounts._records.unlink_listeners.append(self._checkout.recovery.on_unlink)
         elif verify is None or any((stores, catalog, on_refund, on_unlock, buyer, tester_role, not_before)):
             raise ValueError(f"purchases {name}: pass `catalog`, `stores` and `on_refund`, or only `verify`")
         plugin.user_callbacks += [callback for callback in (deliver, on_refund, on_unlock, buyer) if callback]
-        self._verify_receipt, self._deliver_goods = verify, deliver
+        self._verify_receipt = verify
+        self._deliver_goods = deliver
         super().__init__(plugin, name)
 
     def owns(self, ctx: Context, me: Object, product: str) -> bool:
@@ -148,7 +152,9 @@ class Purchases(part.Part):
 
     @part.background("verify", queue="purchases", threads=4)
     def _verify(self, receipt: str, player: str) -> dict[str, Any]:
-        purchase: Any = self._verify_receipt and self._verify_receipt(receipt, player)
+        purchase: Any = None
+        if self._verify_receipt:
+            purchase = self._verify_receipt(receipt, player)
         identifier = purchase.get("id") if isinstance(purchase, Mapping) else None
         if type(identifier) not in (str, int) or identifier == "":
             raise_returned_error(purchase)

@@ -34,8 +34,10 @@ class Receipts(part.Part):
         throttles: Throttles,
         refusals: Refusals,
     ) -> None:
-        self._catalog, self._fulfillment = catalog, fulfillment
-        self._throttles, self._refusals = throttles, refusals
+        self._catalog = catalog
+        self._fulfillment = fulfillment
+        self._throttles = throttles
+        self._refusals = refusals
         super().__init__(plugin, name)
 
     def redeem(self, ctx: Context, me: Object, store: str, receipt: str) -> Reply | Result:
@@ -48,7 +50,8 @@ class Receipts(part.Part):
     def _verify(self, ctx: Context, me: Object, result: Result, store: str, receipt: str) -> Reply | Result:
         if not result.ok:
             return result
-        job, sandbox = self._catalog.store(store).verify, self._catalog.may_test(ctx, me, store)
+        job = self._catalog.store(store).verify
+        sandbox = self._catalog.may_test(ctx, me, store)
         return ctx.background(job, then=self._on_verified, store=store, receipt=receipt, sandbox=sandbox)
 
     @part.internal("verified")
@@ -60,17 +63,18 @@ class Receipts(part.Part):
             return self.refuse(ctx, me, store, result)
         transaction: Any = result.value
         sale = Transaction(**transaction)
-        may_restore = self._catalog.restores_unlocks
         try:
-            if (record := self.find(ctx, me, store, sale, receipt)) is None:
-                self._check_player(ctx, me, store, sale, sandbox=sandbox, may_restore=may_restore)
+            record = self.find(ctx, me, store, sale, receipt)
+            if record is None:
+                self._check_player(ctx, me, store, sale, sandbox=sandbox)
                 record = self.create(ctx, me, store, sale, receipt)
         except Refused as refused:  # raising it would roll back the count
             if not sale.is_sandbox and sale.state != "pending":
+                # Somebody may have paid for it, so the owner lists it unless it has a player.
                 self._fulfillment.owners.report(ctx, store, sale, receipt)
             return self.refuse(ctx, me, store, Result.of(None, refused), sale)
         self._throttles.count(ctx, me, 1)
-        record.may_restore = may_restore and self._catalog.is_unlock(record)
+        record.may_restore = self._catalog.restores_unlocks and self._catalog.is_unlock(record)
         return ctx.call(record, self._fulfillment.update, transaction=transaction)
 
     def refuse(
@@ -83,22 +87,34 @@ class Receipts(part.Part):
         return self._refusals.note(ctx, me, store, result, sale)
 
     def _check_player(
-        self, ctx: Context, me: Object, store: str, sale: Transaction, *, sandbox: bool, may_restore: bool
+        self, ctx: Context, me: Object, store: str, sale: Transaction, *, sandbox: bool
     ) -> None:
+        """Raise `Refused` unless this player may claim a sale. `sandbox`: they may make test purchases."""
         if sale.is_sandbox and not sandbox:
             raise Refused(
                 "sandbox", f"this is a test purchase, which the `sandbox_access` of {store} forbids"
             )
         if sale.account.lower() == account_token(me.named):
-            return
+            return  # it was bought for this player
         if sale.is_guessable:
             raise Refused(
                 "unsupported_receipt", "an ID does not prove this purchase; send its signed receipt"
             )
-        is_reserved = ctx.now - (sale.at or ctx.now) < RESERVED_S
-        if sale.account and not (may_restore and (self._is_unlock(store, sale) or not is_reserved)):
+        if not sale.account:
+            return  # it names no player, so its receipt is the only proof
+        if self._is_reserved(ctx, store, sale):
             reason = "this purchase was made for another player; sign in as them, or try again later"
             raise Refused("receipt_taken", reason, retry_after_ms=round(1000 * RESERVED_S))
+
+    def _is_reserved(self, ctx: Context, store: str, sale: Transaction) -> bool:
+        """Whether only the player for whom a sale was made can redeem it."""
+        if not self._catalog.restores_unlocks:
+            return True
+        if self._is_unlock(store, sale):
+            return False
+        if not sale.at:  # for example, because it is not paid yet
+            return True
+        return ctx.now - sale.at < RESERVED_S
 
     def _is_unlock(self, store: str, sale: Transaction) -> bool:
         product = self._catalog.store(store).products.get(sale.product)
@@ -114,21 +130,28 @@ class Receipts(part.Part):
     ) -> PurchaseRecord | None:
         """Return the player's record of a sale. Until it is paid, its ID can change."""
         for record in self._fulfillment.records(ctx, me.named, store=store):
-            if record.transaction == sale.id or (
-                receipt and record.receipt == receipt and not record.is_confirmed
-            ):
+            if record.transaction == sale.id:
+                return record
+            has_same_receipt = bool(receipt) and record.receipt == receipt
+            if has_same_receipt and not record.is_confirmed:
                 return record
         return None
 
     def create(self, ctx: Context, me: Object, store: str, sale: Transaction, receipt: str) -> PurchaseRecord:
         """Give the player a record of a sale. Refuses one that this shop cannot deliver."""
-        is_old = sale.state == "paid" and (sale.at or 0) < self._catalog.not_before
-        if is_old and abs(ctx.now - (sale.at or 0)) < DAY_S and ctx.now < self._catalog.not_before:
-            raise ProviderError(
-                f"purchases {self.name}: `not_before` is in the future, so nothing is delivered; correct it"
-            )
-        if is_old and not (self._is_unlock(store, sale) and self._catalog.restores_unlocks):
-            raise refusal("too_old")
+        bought_at = sale.at or 0
+        is_old = sale.state == "paid" and bought_at < self._catalog.not_before
+        if is_old:
+            is_recent = abs(ctx.now - bought_at) < DAY_S
+            if is_recent and ctx.now < self._catalog.not_before:
+                # After `too_old`, the client would finish a purchase for which its player has just paid.
+                raise ProviderError(
+                    f"purchases {self.name}: `not_before` is in the future, so nothing is delivered; "
+                    "correct it"
+                )
+            can_be_restored = self._is_unlock(store, sale) and self._catalog.restores_unlocks
+            if not can_be_restored:
+                raise refusal("too_old")
         return self._fulfillment.create(
             ctx,
             me,

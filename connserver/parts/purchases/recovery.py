@@ -15,6 +15,7 @@ from connserver.parts.purchases.stores import Transaction
 from connserver.parts.purchases.unclaimed import PAGE_ENTRIES
 
 SETTLED: Final = ("already_redeemed", "receipt_taken", "too_old", "cancelled", "refunded")
+"""After these refusals, nothing is owed for an entry, so it leaves its list."""
 
 
 class Recovery(part.Part):
@@ -23,14 +24,17 @@ class Recovery(part.Part):
     def __init__(
         self, plugin: Plugin, name: str, catalog: Catalog, fulfillment: Fulfillment, receipts: Receipts
     ) -> None:
-        self._catalog, self._fulfillment, self._receipts = catalog, fulfillment, receipts
+        self._catalog = catalog
+        self._fulfillment = fulfillment
+        self._receipts = receipts
         self._unclaimed = fulfillment.owners.unclaimed
         super().__init__(plugin, name)
 
     @part.hook("collect", "on_join")
     def collect(self, ctx: Context, me: Object) -> None:
         """Ask for the purchases that wait for this player."""
-        if not all(map(self._catalog.takes_orders, self._catalog.stores)):
+        uses_account_tokens = any(not store.takes_orders for store in self._catalog.stores.values())
+        if uses_account_tokens:
             self._read(ctx, self._unclaimed.list_of(ctx, account_token(me.named)), "")
         for store in self._catalog.stores:
             if buyer := self._catalog.buyer(ctx, me, store):
@@ -41,7 +45,9 @@ class Recovery(part.Part):
 
     @part.internal("unclaimed-read")
     def _on_read(self, ctx: Context, me: Object, result: Result, source: Ref[Object]) -> None:
-        entries = result["entries"] if result.ok else []
+        if not result.ok:  # most players have no list
+            return
+        entries = result["entries"]
         for entry in entries:
             ctx.call(me, self._adopt, then=self._on_adopted, source=source, entry=entry)
         if len(entries) == PAGE_ENTRIES:
@@ -49,18 +55,26 @@ class Recovery(part.Part):
 
     @part.internal("adopt")
     def _adopt(self, ctx: Context, me: Object, entry: dict[str, Any]) -> Reply:
-        buyer = self._catalog.buyer(ctx, me, entry["store"])
+        """Give the player a record of an entry, and start its next step."""
+        store = entry["store"]
+        receipt = entry["receipt"]
+        buyer = self._catalog.buyer(ctx, me, store)
         transaction = {**entry["sale"], "token": entry["token"], "buyer": buyer}
-        store, sale, receipt = entry["store"], Transaction(**transaction), entry["receipt"]
+        sale = Transaction(**transaction)
         record = self._receipts.find(ctx, me, store, sale, receipt)
-        record = record or self._receipts.create(ctx, me, store, sale, receipt)
-        record.may_restore |= entry["state"] == "unlock"
-        is_debt = entry["state"] == "chargeback"
-        if is_debt and record.state != "refunded":
-            record.state, record.refund_reason = "refunded", "chargeback"
-            record.held = record.refunded = record.quantity
+        if record is None:
+            record = self._receipts.create(ctx, me, store, sale, receipt)
+        if entry["state"] == "unlock":
+            record.may_restore = True
+        if entry["state"] == "chargeback":
+            if record.state != "refunded":
+                record.state = "refunded"
+                record.refund_reason = "chargeback"
+                record.refunded = record.quantity
+                record.held = record.quantity  # so that `on_refund` runs for the erased player's goods
+            return ctx.call(record, self._fulfillment.advance)
         # With a receipt, the store is asked again: Google Play refunds what waits for three days.
-        if is_debt or (receipt and record.state == "pending"):
+        if receipt and record.state == "pending":
             return ctx.call(record, self._fulfillment.advance)
         return ctx.call(record, self._fulfillment.update, transaction=transaction)
 
@@ -90,8 +104,10 @@ class Recovery(part.Part):
     def on_unlink(self, ctx: Context, player: str, identity: str) -> None:
         """Let ordered unlocks follow their buyer's identity, because they have no receipt to restore."""
         store, _, buyer = identity.partition(" ")
+        if not self._catalog.takes_orders(store):
+            return
         for record in self._fulfillment.records(ctx, player, store=store):
-            if not self._catalog.takes_orders(store) or record.buyer not in ("", buyer):
+            if record.buyer not in ("", buyer):
                 continue
             if record.state == "delivered":
                 record.buyer = buyer  # an earlier release did not store it
@@ -100,10 +116,13 @@ class Recovery(part.Part):
 
     def give_up(self, ctx: Context, record: PurchaseRecord) -> None:
         """Offer an unlock, or what an erased player was still owed, to its buyer's next player."""
-        is_paid = record.state == "paid" or (record.state == "pending" and record.is_confirmed)
-        is_owed = is_paid and has_goods(record) and not record.held
-        if is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record)):
-            sale = sale_of(record)
-            owners = self._fulfillment.owners
-            owner = owners.owner_of(ctx, record.store, sale.id)
-            ctx.call(owner, owners.give_up, record=record.ref, store=record.store, sale=sale, is_owed=is_owed)
+        awaits_claim = record.state == "pending" and record.is_confirmed
+        awaits_delivery = awaits_claim or record.state == "paid"
+        is_owed = awaits_delivery and has_goods(record) and not record.held
+        is_bought_unlock = record.state in BOUGHT and self._catalog.is_unlock(record)
+        if not is_owed and not is_bought_unlock:
+            return
+        sale = sale_of(record)
+        owners = self._fulfillment.owners
+        owner = owners.owner_of(ctx, record.store, sale.id)
+        ctx.call(owner, owners.give_up, record=record.ref, store=record.store, sale=sale, is_owed=is_owed)

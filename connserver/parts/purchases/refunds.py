@@ -18,6 +18,7 @@ from connserver.plugin.providers import is_dev
 POLL_S: Final = 600.0
 MIN_POLL_S: Final = 30.0
 OVERLAP_S: Final = 3600.0
+"""Each poll reads this much of the previous ones again. A poll that takes longer counts as lost."""
 FAILURES_BEFORE_ALERT: Final = 6
 SWEEP_S: Final = 29 * DAY_S
 """Once a day, a poll goes this far back, for refunds that a store has listed late or a wrong clock hid."""
@@ -35,7 +36,9 @@ class RefundFeeds(part.Part):
         catalog: Catalog,
         report: Callable[[Context, str, Refund | Transaction], None],
     ) -> None:
-        self._catalog, self._stores, self._report = catalog, catalog.stores, report
+        self._catalog = catalog
+        self._stores = catalog.stores
+        self._report = report
         super().__init__(plugin, name)
         plugin.every(hz=1 / OVERLAP_S, kind=self.Feed)(self._repair)
         for store in self._stores.values():
@@ -76,7 +79,9 @@ class RefundFeeds(part.Part):
         self, ctx: Context, me: RefundFeed, store: str, is_sandbox: bool, at_once: bool = False
     ) -> None:
         if not me.store:
-            me.store, me.is_sandbox, me.read_until = store, is_sandbox, ctx.now
+            me.store = store
+            me.is_sandbox = is_sandbox
+            me.read_until = ctx.now
             me.timer_level = int(ctx.level)
             me.sales_until = ctx.now - SWEEP_S
             self._schedule(ctx, me)
@@ -89,12 +94,15 @@ class RefundFeeds(part.Part):
         self._ensure_timer(ctx, me, at_once=True)
 
     def _ensure_timer(self, ctx: Context, feed: RefundFeed, *, at_once: bool) -> None:
-        if (
-            not ctx.now - OVERLAP_S < feed.due <= ctx.now + POLL_S
-        ):  # a poll never ended, or the clock has jumped
+        is_poll_lost = feed.due <= ctx.now - OVERLAP_S
+        was_clock_set_back = feed.due > ctx.now + POLL_S
+        if is_poll_lost or was_clock_set_back:
             self._schedule(ctx, feed, ctx.now)
-        elif at_once and feed.due > ctx.now and not feed.failures:
-            self._schedule(ctx, feed, min(feed.due, max(ctx.now, feed.read_until + MIN_POLL_S)))
+            return
+        is_waiting = feed.due > ctx.now
+        if at_once and is_waiting and not feed.failures:
+            earliest = max(ctx.now, feed.read_until + MIN_POLL_S)
+            self._schedule(ctx, feed, min(feed.due, earliest))
 
     def _schedule(self, ctx: Context, feed: RefundFeed, due: float = 0.0) -> None:
         feed.due = due or ctx.now + POLL_S
@@ -106,13 +114,17 @@ class RefundFeeds(part.Part):
         if outage is not None:
             raise RuntimeError(f"the reports of {me.store} cannot be read; polling continues: {outage}")
         me.due = ctx.now
-        if ctx.now - me.read_until > OVERLAP_S and not (me.failures or me.is_sandbox or self._has_sales(me)):
+        # A gap without failures means that the cluster was down, or has started from a backup.
+        may_be_restored = ctx.now - me.read_until > OVERLAP_S and not me.failures
+        if may_be_restored and not me.is_sandbox and not self._reads_sales(me):
             ctx.log.warning(
                 "after a restore, pass the store's later orders to `cs-cluster purchase recover`",
                 store=me.store,
             )
-        reach_s = SWEEP_S if abs(ctx.now - me.swept_at) >= DAY_S else OVERLAP_S
-        self._read(ctx, me, min(me.read_until - OVERLAP_S, ctx.now - reach_s), ctx.now, "")
+        is_sweep_due = abs(ctx.now - me.swept_at) >= DAY_S
+        reach_s = SWEEP_S if is_sweep_due else OVERLAP_S
+        since = min(me.read_until - OVERLAP_S, ctx.now - reach_s)
+        self._read(ctx, me, since, ctx.now, page="")
 
     def _read(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
         if feed.store not in self._stores:  # a later version of the plugin may have it again
@@ -138,23 +150,28 @@ class RefundFeeds(part.Part):
             self._on_failure(ctx, me, "refunds", result)
             return
         value: Any = result.value
+        # A result that an earlier release has stored has no `details`.
         for row, details in zip_longest(value["refunds"], value.get("details", ()), fillvalue=()):
             self._report(ctx, me.store, Refund(*row, *details))
         if result["page"]:
             self._read(ctx, me, since, until, result["page"])
             return
-        me.sales_until, me.read_until = me.sales_until or me.read_until, until
+        if not me.sales_until:  # the feed is from a release that read no sales
+            me.sales_until = me.read_until
+        me.read_until = until
         if since <= until - SWEEP_S:
             me.swept_at = until
         # Sales come second, because a store can list one without its refund.
         self._read_sales(ctx, me, min(me.sales_until, until) - OVERLAP_S, until, "")
 
-    def _has_sales(self, feed: RefundFeed) -> bool:
+    def _reads_sales(self, feed: RefundFeed) -> bool:
+        if feed.is_sandbox or not self._catalog.reconciles:
+            return False
         store = self._stores.get(feed.store)
-        return store is not None and store.lists_sales and self._catalog.reconciles and not feed.is_sandbox
+        return store is not None and store.lists_sales
 
     def _read_sales(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
-        if self._has_sales(feed):
+        if self._reads_sales(feed):
             job = self._stores[feed.store].sales
             ctx.background(job, then=self._on_sales, since=since, until=until, page=page)
         else:

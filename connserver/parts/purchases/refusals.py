@@ -48,17 +48,19 @@ class Refusals(part.Part):
         self, ctx: Context, me: Object, store: str, result: Result, sale: Transaction | None = None
     ) -> Result:
         """Record a failure, and return it. Repetitions are only counted."""
-        fields = {
-            "store": store[:32],
-            "code": result.code or result.error,
-            "order_number": sale.order_number or sale.id if sale else "",
-            "product": sale.product if sale else "",
-        }
+        fields = {"store": store[:32], "code": result.code or result.error, "order_number": "", "product": ""}
+        if sale is not None:
+            fields["order_number"] = sale.order_number or sale.id
+            fields["product"] = sale.product
         same = ctx.objects.where(self.Refusal, **fields, player=me.named)
-        if not same:
+        if same:
+            entry = same[0]
+        else:
             ctx.log.warning("a receipt was refused", user=me.ref, **fields, reason=result.reason)
-        entry = same[0] if same else ctx.objects.create(self.Refusal, near=me, player=me.named, **fields)
-        entry.at, entry.reason, entry.count = ctx.now, result.reason[:500], entry.count + 1
+            entry = ctx.objects.create(self.Refusal, near=me, player=me.named, **fields)
+        entry.at = ctx.now
+        entry.reason = result.reason[:500]
+        entry.count += 1
         ctx.timer("end", on=entry).set(self._forget, after_s=KEPT_S)
         entries = sorted(ctx.objects.where(self.Refusal, player=me.named), key=lambda each: each.at)
         for oldest in entries[:-MAX_REFUSALS]:

@@ -39,15 +39,19 @@ class StoreJobs(part.Part):
         self.takes_orders = isinstance(store, OrderingStore)
         self.lists_sales = type(store).list_sales is not Store.list_sales
         self.products: dict[str, str] = {}
-        self._store, self._catalog = store, catalog
+        self._store = store
+        self._catalog = catalog
         for key, product in catalog.items():
-            if self.takes_orders and not product.prices and store.name not in product.ids:
-                continue
+            is_for_orders = bool(product.prices) or store.name in product.ids
+            if self.takes_orders and not is_for_orders:
+                continue  # only the stores with a catalog of their own sell it
             product_id = str(product.ids.get(store.name, key))
             try:
                 store.check_product(product_id, product)
-                if (other := self.products.setdefault(product_id, key)) != key:
+                if product_id in self.products:
+                    other = self.products[product_id]
                     raise ValueError(f"{other} has the same ID in {store.name}; change its `ids`")
+                self.products[product_id] = key
             except ValueError as error:
                 raise ValueError(f"purchases {shop}: product {key}: {error}") from None
         super().__init__(plugin, f"{shop}.{store.name}")
@@ -116,9 +120,6 @@ class StoreJobs(part.Part):
     @part.background("currency", queue=_queue, threads=THREADS)
     def currency(self, buyer: str, sandbox: bool, **for_then: Any) -> dict[str, str]:
         """Look up a buyer's wallet."""
-        store = self._store
-        return {
-            "currency": resolve(store).wallet_currency(buyer, sandbox)
-            if isinstance(store, OrderingStore)
-            else ""
-        }
+        if not isinstance(self._store, OrderingStore):
+            return {"currency": ""}
+        return {"currency": resolve(self._store).wallet_currency(buyer, sandbox)}

@@ -34,9 +34,15 @@ class Throttles(part.Part):
     def check(self, ctx: Context, me: Object) -> None:
         """Refuse a player who has reached the limit."""
         throttle = self.find(ctx, me)
-        if throttle and throttle.count + UNPAID_WEIGHT * throttle.verifying >= THROTTLE_REQUESTS:
-            wait_s = throttle.until - ctx.now if throttle.count >= THROTTLE_REQUESTS else 1
-            raise Refused("wait", "too many attempts; try later", retry_after_ms=round(1000 * wait_s))
+        if throttle is None:
+            return
+        if throttle.count >= THROTTLE_REQUESTS:
+            wait_s = throttle.until - ctx.now
+        elif throttle.count + UNPAID_WEIGHT * throttle.verifying >= THROTTLE_REQUESTS:
+            wait_s = 1.0  # the receipts that are at the store may turn out to be valid, and count less
+        else:
+            return
+        raise Refused("wait", "too many attempts; try later", retry_after_ms=round(1000 * wait_s))
 
     def count(self, ctx: Context, me: Object, weight: int) -> Throttle:
         """Count a request, and return its window."""
@@ -52,11 +58,13 @@ class Throttles(part.Part):
     def reserve(self, ctx: Context, me: Object) -> None:
         """Admit a receipt before the store is asked, so that simultaneous ones cannot exceed the limit."""
         self.check(ctx, me)
-        self.count(ctx, me, 0).verifying += 1
+        throttle = self.count(ctx, me, weight=0)
+        throttle.verifying += 1
 
     def release(self, ctx: Context, me: Object) -> None:
         """End a reservation. One that a crash has lost ends with its window."""
-        if (throttle := self.find(ctx, me)) and throttle.verifying:
+        throttle = self.find(ctx, me)
+        if throttle and throttle.verifying:
             throttle.verifying -= 1
 
     @part.internal("end-throttle")

@@ -21,7 +21,13 @@ MAX_KEPT_RECEIPT_CHARS: Final = 16_384
 
 
 EntryState = Literal["waiting", "listed", "unlock", "chargeback"]
-"""A sale with or without a known buyer, an unlock to restore, or an erased player's chargeback."""
+"""Why an entry is in a list.
+
+* `waiting`: a sale whose buyer is known, and gets it at their next login.
+* `listed`: a sale whose buyer is unknown, so an operator must assign it.
+* `unlock`: an unlock without goods, for the next player with its buyer's identity.
+* `chargeback`: an erased player's chargeback, for the next player with that identity.
+"""
 
 
 def unclaimed_entry(store: str, sale: Transaction, state: EntryState) -> dict[str, Any]:
@@ -80,12 +86,15 @@ class Unclaimed(part.Part):
 
     @part.internal("expire-unclaimed")
     def _expire(self, ctx: Context, me: List) -> None:
-        """Stops extend the wait of owed goods, but not that of an erased player's unlocks or chargebacks."""
+        """Remove the entries after `KEPT_S`. For owed goods, the cluster's downtime does not count."""
         remaining_s = 0.0
         for key, entry in list(me.entries.items()):
-            since = entry.setdefault("waits_since", entry["sale"].get("at") or ctx.now - KEPT_S)
+            if "waits_since" not in entry:
+                entry["waits_since"] = entry["sale"].get("at") or ctx.now - KEPT_S
+            since = entry["waits_since"]
             due = since + KEPT_S + ctx._stopped_s(since)
-            if entry["state"] in ("waiting", "listed") and due > ctx.now:
+            has_owed_goods = entry["state"] in ("waiting", "listed")
+            if has_owed_goods and due > ctx.now:
                 remaining_s = max(remaining_s, due - ctx.now)
             else:
                 self.remove(ctx, me, key)
