@@ -113,8 +113,10 @@ class Blocks(Part):
     @part.guard("reject-blocked", "contact")
     def _reject_blocked(self, ctx: Context, me: Object, sender: str) -> None:
         block_list = self._block_list(ctx, me.named)
+        if block_list is None:
+            return
         # The pseudonym counts too, because a returning player's first call can overtake `restore_player`.
-        if block_list and (sender in block_list.names or pseudonym_of(sender) in block_list.erased):
+        if sender in block_list.names or pseudonym_of(sender) in block_list.erased:
             raise Refused("blocked", "these two players cannot contact each other")
 
     @part.method("list")
@@ -125,9 +127,9 @@ class Blocks(Part):
     def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply[None] | None:
         if name == me.named:
             raise Refused("bad_name", "you cannot block yourself")
-        block_list = self._block_list(ctx, me.named) or ctx.objects.create(
-            self.BlockList, near=me, player=me.named
-        )
+        block_list = self._block_list(ctx, me.named)
+        if block_list is None:
+            block_list = ctx.objects.create(self.BlockList, near=me, player=me.named)
         if name in block_list.names:
             return None
         if len(block_list.names) >= MAX_BLOCKS:

@@ -164,7 +164,11 @@ def identity_names(token: str, providers: Sequence[IdentityProvider]) -> list[st
             raise
         raise Refused("bad_token", error.reason) from None
     first, *others = dict.fromkeys(issuers_of(candidates))
-    spellings = [*dict.fromkeys([issuer, *others]), first] if others else [first]
+    spellings = [first]
+    if others:
+        # `first` may appear twice: to be looked up before the others, and to be created after them.
+        looked_up = dict.fromkeys([issuer, *others])
+        spellings = [*looked_up, first]
     return [f"{spelling} {subject}" for spelling in spellings]
 
 

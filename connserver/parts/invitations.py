@@ -122,8 +122,10 @@ class Invitations(Part):
     def _open_hashed(
         self, ctx: Context, me: Object, result: Result, invitation: str, fields: dict[str, Any]
     ) -> Reply | Result:
+        if not result.ok:
+            return result
         proof: Any = result.value
-        return self._request_code(ctx, invitation, proof, fields) if result.ok else result
+        return self._request_code(ctx, invitation, proof, fields)
 
     def _request_code(self, ctx: Context, invitation: str, proof: bytes, fields: dict[str, Any]) -> Reply:
         code = self._code(ctx, invitation)
@@ -176,8 +178,10 @@ class Invitations(Part):
 
     @part.internal("knocking")
     def _enter_hashed(self, ctx: Context, me: Object, result: Result, invitation: str) -> Reply | Result:
+        if not result.ok:
+            return result
         proof: Any = result.value
-        return self._request_room(ctx, invitation, proof) if result.ok else result
+        return self._request_room(ctx, invitation, proof)
 
     def _request_room(self, ctx: Context, invitation: str, proof: bytes) -> Reply:
         code = self._code(ctx, invitation)
@@ -188,10 +192,14 @@ class Invitations(Part):
     @part.internal("knock")
     def _verify(self, ctx: Context, me: _Code, proof: bytes) -> dict[str, Any]:
         """Return the room, or a refusal: raising it would roll back the count of wrong passwords."""
-        if me.proof and not proof:
+        if not me.proof:
+            return {"room": me.room, "has_password": False}
+        if not proof:
             raise Refused("password", "this room has a password")
-        refusal = me.refusal(proof, ctx.now) if me.proof else None
-        return {"room": me.room, "has_password": bool(me.proof)} if refusal is None else refusal
+        refusal = me.refusal(proof, ctx.now)
+        if refusal is not None:
+            return refusal
+        return {"room": me.room, "has_password": True}
 
     @part.internal("knocked")
     def _on_verified(self, ctx: Context, me: Object, result: Result, invitation: str) -> Reply | Result:
@@ -203,7 +211,9 @@ class Invitations(Part):
         raise_if_wrong(answer, "room", "the password is wrong")
         room = answer["room"]
         target = self._room_object(ctx, room)
-        if ctx.level >= FeatureLevel.RESTORES or initial_privacy(room):
+        # The name shows a private room even if the code's group has learned of the level before this one.
+        records_guests = ctx.level >= FeatureLevel.RESTORES or bool(initial_privacy(room))
+        if records_guests:
             return ctx.call(
                 target,
                 self._invite,
@@ -232,7 +242,9 @@ class Invitations(Part):
 
     @part.internal("protect-older-room")
     def _protect_older_room(self, ctx: Context, me: _Code) -> None:
-        if me.room and not initial_privacy(me.room) and ctx.level >= FeatureLevel.RESTORES:
+        if ctx.level < FeatureLevel.RESTORES:
+            return
+        if me.room and not initial_privacy(me.room):
             room = self._room_object(ctx, me.room)
             ctx.call(room, self._protect, missing_ok=True, has_password=bool(me.proof))
 

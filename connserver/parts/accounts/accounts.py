@@ -18,7 +18,7 @@ from connserver.parts.accounts.mail import Mailer, MailTexts
 from connserver.parts.accounts.mail_limits import MailLimits
 from connserver.parts.accounts.mail_reset import MailReset
 from connserver.parts.accounts.password_sign_in import PasswordSignIn, verified_player
-from connserver.parts.accounts.records import Records, credential_revoked, has_password
+from connserver.parts.accounts.records import Records
 from connserver.parts.identity_providers import IdentityProvider, SignInProvider
 from connserver.parts.part import Part
 
@@ -99,14 +99,15 @@ class Accounts(Part):
     def _show(self, ctx: Context, me: Object) -> dict[str, Any]:
         """Return the account's name and linked identities."""
         record = self._records.find(ctx, me.named)
-        identities = _describe_identities(record, ctx.claims.get("browser")) if record is not None else []
-        return {
-            "name": record.name if record is not None else "",
-            "providers": [identity["provider"] for identity in identities],
-            "identities": identities,
-            "password_was_reset": record is not None and record.password_was_reset,
-            **(self._contacts.describe(ctx, me) if self._contacts is not None else {}),
-        }
+        shown: dict[str, Any] = {"name": "", "providers": [], "identities": [], "password_was_reset": False}
+        if record is not None:
+            shown["name"] = record.name
+            shown["providers"] = [provider_of(identity) for identity in record.identities]
+            shown["identities"] = _describe_identities(record, ctx.claims.get("browser"))
+            shown["password_was_reset"] = record.password_was_reset
+        if self._contacts is not None:
+            shown |= self._contacts.describe(ctx, me)
+        return shown
 
     @part.method("export", rate_hz=0.1)
     def _export(self, ctx: Context, me: Object) -> dict[str, Any] | Reply[dict[str, Any]]:
@@ -159,9 +160,7 @@ class Accounts(Part):
     @part.internal("deletion-confirmed")
     def _finish_deletion(self, ctx: Context, me: Object, result: Result, name: str) -> None:
         player, generation = verified_player(result)
-        record = self._records.find(ctx, me.named)
-        if record is None or player != me.named or not has_password(record, name, generation):
-            raise credential_revoked()
+        self._records.require_password(ctx, me, player, name, generation)
         ctx.erase_user(me)
 
     @part.hook("clean", "on_delete")

@@ -17,7 +17,7 @@ from connserver.parts.accounts.mail_limits import (
     sender_buckets,
 )
 from connserver.parts.accounts.password_sign_in import PasswordSignIn, value_of, verified_player
-from connserver.parts.accounts.records import EMAIL, Records, calling_device, credential_revoked, has_password
+from connserver.parts.accounts.records import EMAIL, Records, calling_device, credential_revoked
 from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
 
@@ -83,11 +83,10 @@ class Addresses(Part):
         self, ctx: Context, me: Object, result: Result, name: str, email: str, language: str, network: str
     ) -> Reply | None:
         player, generation = verified_player(result)
-        record = self._records.find(ctx, me.named)
-        if record is None or player != me.named or not has_password(record, name, generation):
-            raise credential_revoked()
+        self._records.require_password(ctx, me, player, name, generation)
         contact = self._contacts.ensure(ctx, me, name)
-        contact.generation, contact.language = generation or 0, language or contact.language
+        contact.generation = generation or 0
+        contact.language = language or contact.language
         if not email:
             self._contacts.replace_email(ctx, contact, "")
             return None
@@ -118,7 +117,8 @@ class Addresses(Part):
 
     @part.internal("check-recipient")
     def _check_recipient(self, ctx: Context, me: Object, network: str, epoch: str) -> None:
-        if (contact := self._contacts.find(ctx, me.named)) is not None and contact.epoch == epoch:
+        contact = self._contacts.find(ctx, me.named)
+        if contact is not None and contact.epoch == epoch:
             buckets = recipient_buckets(contact.pending_email, network)
             self._limits.take(ctx, buckets, then=self._send_code, network=network, epoch=epoch)
 
@@ -127,7 +127,7 @@ class Addresses(Part):
         contact = self._contacts.find(ctx, me.named)
         if not result.ok:
             resend_later(ctx, self._check_recipient, network=network, epoch=epoch)
-        elif result["result"]:
+        elif result["result"]:  # the seconds until the empty bucket has a token
             ctx.log.info("a mail was not sent", purpose="confirm", reason="the mailbox is rate-limited")
         elif contact is not None and contact.epoch == epoch:
             self._contacts.send(ctx, contact, "confirm", CODE_LIFETIME_S, network)
@@ -156,7 +156,8 @@ class Addresses(Part):
         contact = self._contacts.find(ctx, record.player)
         if contact is None:
             return []
-        if keep or not contact.email or has_device(contact.devices, device):
+        was_confirmed_here = has_device(contact.devices, device)
+        if keep or was_confirmed_here or not contact.email:
             self._contacts.revoke_codes(ctx, contact)
             return []
         self._contacts.replace_email(ctx, contact, "")

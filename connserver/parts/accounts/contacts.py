@@ -113,7 +113,9 @@ class Contacts(Part):
     def ensure(self, ctx: Context, me: Object, name: str) -> Contact:
         """Return the contact of the player with this account name."""
         contact = self.find(ctx, me.named)
-        return contact or ctx.objects.create(self._Contact, near=me, player=me.named, name=name)
+        if contact is None:
+            contact = ctx.objects.create(self._Contact, near=me, player=me.named, name=name)
+        return contact
 
     def key(self, ctx: Context, key: str) -> Ref[MailKey]:
         """Return a reference to a key, which need not exist."""
@@ -133,9 +135,11 @@ class Contacts(Part):
 
     @part.internal("take-mail-key", create=True)
     def _take(self, ctx: Context, me: MailKey, player: str, name: str, sent_at: float = 0.0) -> bool:
-        if self._stamps.accept(ctx, sent_at, f"{me.ref} {player}") and not me.player:
-            me.player, me.name = player, name
-        if not me.player:
+        is_latest = self._stamps.accept(ctx, sent_at, f"{me.ref} {player}")
+        if is_latest and not me.player:
+            me.player = player
+            me.name = name
+        if not me.player:  # the player's release has overtaken this claim
             ctx.objects.delete(me)
         return me.player == player
 
@@ -147,12 +151,16 @@ class Contacts(Part):
     @part.internal("release-mail-key", create=True)
     def _delete_key(self, ctx: Context, me: MailKey, player: str, sent_at: float = 0.0) -> None:
         is_latest = self._stamps.accept(ctx, sent_at, f"{me.ref} {player}")
-        if not me.player or (is_latest and me.player == player):
+        is_released = is_latest and me.player == player
+        is_unclaimed = not me.player  # it exists only because of this call
+        if is_released or is_unclaimed:
             ctx.objects.delete(me)
 
     def revoke_codes(self, ctx: Context, contact: Contact) -> None:
         """Revoke all codes and the unconfirmed address."""
-        contact.code_expiries, contact.pending_email, contact.epoch = {}, "", secrets.token_hex(8)
+        contact.code_expiries = {}
+        contact.pending_email = ""
+        contact.epoch = secrets.token_hex(8)
         self._release(ctx, contact, {*contact.claimed_keys} - {address_key(contact.email)})
         self.record_address(ctx, contact)
 
@@ -185,7 +193,9 @@ class Contacts(Part):
 
     @part.internal("restore-mail-key", create=True)
     def _restore_key(self, ctx: Context, me: MailKey, player: str, name: str, sent_at: float) -> None:
-        me.player, me.name = player, name  # its former owner's entry can be a later one
+        # The key may still lead to its former owner, whose entry in the ledger can come after this one.
+        me.player = player
+        me.name = name
         self._take(ctx, me, player, name, sent_at)
 
     def replace_email(self, ctx: Context, contact: Contact, email: str) -> None:
@@ -246,15 +256,20 @@ class Contacts(Part):
                 if purpose == "reset":
                     contact.reset_sent_at = 0.0
                 elif network:
-                    self._limits.refund(
-                        ctx, sender_buckets(me.named, network) + recipient_buckets(email, network)
-                    )
-        elif lifetime_s and contact is not None and contact.epoch == epoch:
-            valid = valid_codes(contact, ctx.now)
-            self._release(ctx, contact, contact.code_expiries.keys() - valid.keys())
-            contact.code_expiries = {**valid, str(result.value): ctx.now + lifetime_s}
-            if purpose == "reset":
-                self.claim(ctx, contact, str(result.value))
+                    buckets = sender_buckets(me.named, network) + recipient_buckets(email, network)
+                    self._limits.refund(ctx, buckets)
+            return
+        if not lifetime_s:
+            return  # the mail was a notice without a code
+        if contact is None or contact.epoch != epoch:
+            return  # the codes were revoked while the mail was being sent
+        key = str(result.value)
+        valid = valid_codes(contact, ctx.now)
+        expired_keys = contact.code_expiries.keys() - valid.keys()
+        self._release(ctx, contact, expired_keys)
+        contact.code_expiries = {**valid, key: ctx.now + lifetime_s}
+        if purpose == "reset":  # its user is not signed in, so the code must lead to the account
+            self.claim(ctx, contact, key)
 
     def use_code(self, ctx: Context, me: Object, key: str) -> Contact:
         """Use up one of the player's codes, or raise `Refused`."""

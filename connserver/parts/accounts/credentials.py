@@ -50,7 +50,9 @@ class Credentials(Part):
         """Register this name for the player, or raise `Refused` if it is taken."""
         if me.player:
             raise Refused("taken", f"the name {me.named} is taken")
-        me.player, me.proof, me.scheme = player, proof, scheme
+        me.player = player
+        me.proof = proof
+        me.scheme = scheme
         me.known_devices = [device] if device else []
         self._record_password(ctx, me)
 
@@ -78,18 +80,24 @@ class Credentials(Part):
         if scheme != me.scheme:  # the password was changed or rehashed after the caller fetched the salt
             return {"is_stale": True}
         is_owner = ctx.user_name == me.player
-        if is_owner or device in (*me.known_devices, throttle.device_tag(me.player)):
-            table, source = me.device_failures, device or "unknown"
+        is_first_device = device == throttle.device_tag(me.player)
+        if is_owner or is_first_device or device in me.known_devices:
+            # These have their own table, so that a stranger's guesses cannot lock them out.
+            table = me.device_failures
+            source = device or "unknown"
         else:
-            table, source = me.network_failures, network or "unknown"
+            table = me.network_failures
+            source = network or "unknown"
         if wait_s := throttle.wait_s(table, source, ctx.now):
             return {"wait_s": wait_s}
+        is_wrong = not compare_digest(proof, me.proof)
         has_expired = 0 < me.expires_at <= ctx.now
-        if not compare_digest(proof, me.proof) or has_expired or (new and not is_owner):
+        changes_foreign_password = bool(new) and not is_owner
+        if is_wrong or has_expired or changes_foreign_password:
             throttle.count_failure(table, source, ctx.now)
             return {}
         table.pop(source, None)
-        if me.expires_at:
+        if me.expires_at:  # a password from an operator stays valid once it has been used
             me.expires_at = 0.0
             self._record_password(ctx, me)
         if device:
@@ -103,7 +111,10 @@ class Credentials(Part):
         me.proof, me.scheme = proof, scheme
         # The clock keeps the generation ahead of the record's, even if an undo has set only this one back.
         me.generation = max(me.generation + 1, int(ctx.now))
-        me.device_failures, me.network_failures, me.wrong, me.wait_until = {}, {}, 0, 0.0
+        me.device_failures = {}
+        me.network_failures = {}
+        me.wrong = 0
+        me.wait_until = 0.0
         me.expires_at = 0.0
         self._record_password(ctx, me)
 
@@ -199,9 +210,12 @@ class Credentials(Part):
         self, ctx: Context, me: Object, name: str, generation: int, keep_identities: bool
     ) -> None:
         record = self._records.find(ctx, me.named)
-        if record is not None and record.name == name and record.generation < generation:
-            record.generation, record.password_was_reset = generation, True
-            self._records.on_new_password(ctx, record, "", keep_identities)
-            self._records.sign_out(
-                ctx, me, except_device="", keep=record.identities if keep_identities else ()
-            )
+        if record is None or record.name != name:
+            return  # the account was deleted meanwhile
+        if record.generation >= generation:
+            return  # the devices were already signed out, for this password or a later one
+        record.generation = generation
+        record.password_was_reset = True
+        self._records.on_new_password(ctx, record, "", keep_identities)
+        kept = record.identities if keep_identities else []
+        self._records.sign_out(ctx, me, except_device="", keep=kept)

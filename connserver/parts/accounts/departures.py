@@ -31,7 +31,9 @@ class Departures(Part):
     def call_options(self, ctx: Context, me: Object) -> dict[str, Any]:
         """Return the `then`, if one is needed, of a call that signs the device in to another account."""
         record = self._records.find(ctx, me.named)
-        if record is None or record.name or not record.identities:
+        if record is None or not record.identities:
+            return {}
+        if record.name:  # a registered player keeps their identities
             return {}
         return {"then": self._leave}
 
@@ -40,8 +42,9 @@ class Departures(Part):
         record = self._records.find(ctx, me.named)
         if not result.ok or record is None or record.name:
             return result
-        if record.browsers != [me.named] or ctx.roles_of(me) or may_have_progress(ctx, me, record):
-            record.left_for = device_hash(result["user"])
+        has_other_devices = record.browsers != [me.named]
+        if has_other_devices or ctx.roles_of(me) or may_have_progress(ctx, me, record):
+            record.left_for = device_hash(result["user"])  # that account can ask for them with `move`
         else:
             self._records.unlink(ctx, record, keep=())
             self._records.record_access(ctx, record)
@@ -66,7 +69,8 @@ class Departures(Part):
     @part.internal("give-up-identity")
     def give_up(self, ctx: Context, me: Object, identity: str, caller: str) -> Reply:
         """Unlink an identity for the account `caller`, and reply once it can be claimed."""
-        record, provider = self._records.find(ctx, me.named), provider_of(identity)
+        record = self._records.find(ctx, me.named)
+        provider = provider_of(identity)
         if record is None or identity not in record.identities:  # unlinked since the caller looked it up
             raise credential_revoked()
         if record.left_for != device_hash(caller):
@@ -76,7 +80,8 @@ class Departures(Part):
             reason = f"this {provider} user's player is banned or has unfinished business, such as a purchase"
             raise Refused("cannot_move", f"{reason}; try again when that has ended")
         remaining = [other for other in record.identities if other != identity]
-        if record.has_paid and not (remaining or record.name):
+        is_last_credential = not remaining and not record.name
+        if record.has_paid and is_last_credential:
             raise Refused(
                 "last_credential",
                 f"{provider} is the only way to sign in to a player with purchases; switch to that player, "

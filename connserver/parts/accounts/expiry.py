@@ -32,7 +32,9 @@ class GuestExpiry(Part):
 
     def _is_permanent(self, ctx: Context, me: Object) -> bool:
         record = self._records.find(ctx, me.named)
-        return record is not None and bool(record.name or record.identities or record.has_paid)
+        if record is None:
+            return False
+        return bool(record.name or record.identities or record.has_paid)
 
     def _schedule_expiry(self, ctx: Context, active_at: float) -> None:
         ctx.timer(f"{self.name}.unused").set(
@@ -67,16 +69,20 @@ class GuestExpiry(Part):
 
     @part.internal("unused")
     def _expire(self, ctx: Context, me: Object, active_at: float = 0.0, is_final: bool = False) -> None:
-        """`is_final` marks a call of an earlier release, which a visit can overtake. Its timer is set."""
+        """Delete a guest who has been away since `active_at`, or set the timer for another check."""
         if is_final:
+            # An earlier release has stored this call, and the guest may have visited since. That release has
+            # also set the timer, which decides instead.
             return
-        timer, kept_s = ctx.timer(f"{self.name}.unused"), self._guest_days * DAY_S
+        timer = ctx.timer(f"{self.name}.unused")
+        kept_s = self._guest_days * DAY_S
         timer.cancel()  # it may repeat
         if ctx.online(me) or self._is_permanent(ctx, me):
             return
         active_at = active_at or ctx.now - kept_s  # an earlier release did not store it
         record = self._records.find(ctx, me.named)
-        active_at = max(active_at, record.http_active_until if record is not None else 0.0)
+        if record is not None:
+            active_at = max(active_at, record.http_active_until)
         due = active_at + kept_s + ctx._stopped_s(active_at)
         if due > ctx.now:  # after a stop, or `guest_days` was raised
             # The stop may be a clock that is years ahead. Only a repeating timer returns when it is set back.

@@ -69,7 +69,8 @@ class Identities(Part):
         calling_device(ctx)
         if len(token) > MAX_TOKEN_CHARS:
             raise Refused("bad_token", f"a token can have at most {MAX_TOKEN_CHARS} characters")
-        if provider or (self._verifiers and not self._providers):
+        must_name_provider = bool(self._verifiers) and not self._providers  # the game accepts no ID tokens
+        if provider or must_name_provider:
             verifier = verifier_named(self._verifiers, provider)
             return ctx.background(
                 verifier.identify, then=self._start_claim, token=token, switch=bool(switch), move=move
@@ -95,9 +96,7 @@ class Identities(Part):
     def _claim(
         self, ctx: Context, me: Object, names: list[str], device: str, switch: bool, move: bool
     ) -> Reply:
-        """Look up the identity under the first of its `names`. If no other name is left, create it if
-        necessary.
-        """
+        """Look up the identity under the first of its `names`. Only the last name is created if it is new."""
         identity, *remaining = names
         named = self._records.identity(ctx, identity)
         if not remaining:
@@ -136,40 +135,53 @@ class Identities(Part):
         """
         if remaining and result.error == "not_found":
             return self._claim(ctx, me, remaining, calling_device(ctx), switch, move)
-        device, record = device or calling_device(ctx), self._records.ensure(ctx, me)
-        is_claimed = remaining is None  # by the previous release, which does not record claims
+        device = device or calling_device(ctx)
+        record = self._records.ensure(ctx, me)
+        is_claimed = remaining is None  # release 0.3.0 has stored this call, and recorded no claims
         if not remaining and identity in record.linking:
             record.linking.remove(identity)
             is_claimed = True
-        if not result.ok or result["result"] != me.named:
-            reply: Reply | Result = result
-            if result.ok and move:
-                reply = self._move(ctx, me, result["result"], identity)
-            elif result.ok:
-                reply = self._switch(ctx, me, result["result"], identity, device, is_confirmed=switch)
+        if not result.ok:
             self._records.drop_if_empty(ctx, record)
-            return reply
-        if identity not in record.identities:
-            if not is_claimed:  # a sign-out or deletion has released it meanwhile
-                if identity not in record.linking:  # that release may have overtaken the claim
-                    self._records.request_release(ctx, self._records.identity(ctx, identity), me.named)
-                self._records.drop_if_empty(ctx, record)
-                return Result.of(None, credential_revoked())
-            if len(record.identities) >= MAX_IDENTITIES:
-                self._records.request_release(ctx, self._records.identity(ctx, identity), me.named)
-                record.linking = [other for other in record.linking if other != identity]
-                return Result.of(None, _too_many())
-            record.identities.append(identity)
-            self._records.record_link(ctx, record, identity, device, at=ctx.now)
-            self._records.record_access(ctx, record)
+            return result
+        owner = result["result"]
+        if owner == me.named:
+            return self._link(ctx, record, identity, device, is_claimed=is_claimed)
+        if move:
+            reply = self._move(ctx, me, owner, identity)
         else:
-            self._records.record_link(ctx, record, identity, device)
-        return {"user": me.named}
+            reply = self._switch(ctx, me, owner, identity, device, is_confirmed=switch)
+        self._records.drop_if_empty(ctx, record)
+        return reply
+
+    def _link(
+        self, ctx: Context, record: AccountRecord, identity: str, device: str, *, is_claimed: bool
+    ) -> Result | AccountSignIn:
+        """Add an identity that names this player as its owner. `is_claimed`: the claim was still pending."""
+        if identity in record.identities:
+            self._records.note_token_use(record, identity, device)
+            return {"user": record.player}
+        if not is_claimed:  # a sign-out or deletion has released it meanwhile
+            if identity not in record.linking:  # that release may have overtaken the claim
+                self._records.request_release(ctx, self._records.identity(ctx, identity), record.player)
+            self._records.drop_if_empty(ctx, record)
+            return Result.of(None, credential_revoked())
+        if len(record.identities) >= MAX_IDENTITIES:
+            self._records.request_release(ctx, self._records.identity(ctx, identity), record.player)
+            record.linking = [other for other in record.linking if other != identity]
+            return Result.of(None, _too_many())
+        record.identities.append(identity)
+        self._records.note_token_use(record, identity, device, at=ctx.now)
+        self._records.record_access(ctx, record)
+        return {"user": record.player}
 
     def _conflict(self, record: AccountRecord, identity: str) -> Refused | None:
         """Refuse a second user of a `SignInProvider`, who would gain the first one's account."""
-        provider, others = provider_of(identity), {*record.identities, *record.linking} - {identity}
-        if provider not in self._verifiers or provider not in map(provider_of, others):
+        provider = provider_of(identity)
+        if provider not in self._verifiers:
+            return None
+        others = {*record.identities, *record.linking} - {identity}
+        if provider not in map(provider_of, others):
             return None
         reason = f"this player is linked to another {provider} user; start as a new guest"
         return Refused("already_linked", reason)
@@ -178,7 +190,8 @@ class Identities(Part):
         self, ctx: Context, me: Object, owner: str, identity: str, device: str, is_confirmed: bool
     ) -> Reply | Result:
         """Sign the device in to the identity's owner."""
-        record, provider = self._records.ensure(ctx, me), provider_of(identity)
+        record = self._records.ensure(ctx, me)
+        provider = provider_of(identity)
         if not is_confirmed and may_lose_progress(ctx, me, record):
             reason = (
                 f"this {provider} user has another player; to leave the guest's progress behind, ask the "
@@ -216,7 +229,8 @@ class Identities(Part):
     @part.method("disconnect", rate_hz=0.5)
     def _disconnect(self, ctx: Context, me: Object, identity: Annotated[str, Bounds(max_length=64)]) -> None:
         """Unlink the identity with this `id` from `show`, and sign out all other devices."""
-        device, record = calling_device(ctx), self._records.find(ctx, me.named)
+        device = calling_device(ctx)
+        record = self._records.find(ctx, me.named)
         linked = record.identities if record is not None else []
         remaining = [other for other in linked if identity_id(other) != identity]
         if record is None or len(remaining) == len(linked):

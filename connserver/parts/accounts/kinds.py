@@ -28,7 +28,8 @@ class AccountRecord(Object):
     player: str
     name: str = ""
     """Set before the name is claimed, so that a deletion in between releases it."""
-    identities: list[str] = []  # copied for each object
+    identities: list[str] = []
+    """The names of the player's `LinkedIdentity` objects, oldest first."""
     browsers: list[str] = []
     """The devices that can log in, each named by the login name of its own guest, or by its `device_hash`."""
     linking: list[str] = []
@@ -38,7 +39,9 @@ class AccountRecord(Object):
     generation: int = 0
     """The password generation at which other devices were last signed out."""
     password_was_reset: bool = False
+    """Whether the current password is one that an operator has generated."""
     has_paid: bool = False
+    """Whether the player has ever made a payment. Such a guest does not expire."""
     http_active_until: float = 0.0
     """HTTP requests before this time need not be recorded, because the expiry timer allows for them."""
     left_for: str = ""
@@ -59,8 +62,11 @@ class AccountName(Object):
     expires_at: float = 0.0
     """When a password from an operator expires unless it has been used; 0 for other passwords."""
     known_devices: list[str] = sensitive([])
+    """The `throttle.device_tag` of each device that has presented the right password."""
     device_failures: dict[str, Failures] = sensitive({})
+    """The wrong passwords from the owner's devices, by device."""
     network_failures: dict[str, Failures] = sensitive({})
+    """All other wrong passwords, by `throttle.network_tag`."""
     # Only release 0.3.0 counted wrong passwords in these two fields.
     wrong: int = 0
     wait_until: float = 0.0
@@ -103,4 +109,5 @@ def has_device(devices: list[str], device: str) -> bool:
 def with_device(devices: list[str], device: str) -> list[str]:
     """Return a list of devices with this one as the newest."""
     forms = (device, device_hash(device))
-    return [*(other for other in devices if other not in forms), device][-MAX_DEVICES:]
+    others = [other for other in devices if other not in forms]
+    return [*others, device][-MAX_DEVICES:]

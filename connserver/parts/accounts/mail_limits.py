@@ -79,13 +79,16 @@ class MailLimits(Part):
     def _take(
         self, ctx: Context, me: Bucket, remaining: list[str], taken: list[str] | None = None
     ) -> Reply | float:
-        rate, taken = self._rate_of(me), taken or []
+        rate = self._rate_of(me)
+        taken = taken or []
         if wait_s := rate.wait_s(me.full_at, ctx.now):
             self.refund(ctx, taken)
             return wait_s
         me.full_at = rate.take(me.full_at, ctx.now)
         ctx.timer("forget").set(self._forget, at=me.full_at)
-        return self.take(ctx, remaining, taken=[*taken, me.named]) if remaining else 0.0
+        if not remaining:
+            return 0.0
+        return self.take(ctx, remaining, taken=[*taken, me.named])
 
     def refund(self, ctx: Context, buckets: list[str]) -> None:
         """Return the tokens of a mail that was not sent."""

@@ -88,9 +88,10 @@ class MailReset(Part):
         if wait_s := RESETS.wait_s(contact.resets_full_at, ctx.now):
             codes = valid_codes(contact, ctx.now)
             valid_until = max(codes.get(claimed, 0.0) for claimed in contact.claimed_keys)
-            pause_s = remaining_s(contact.reset_sent_at + REPLACEMENT_S, ctx.now, REPLACEMENT_S)
-            if valid_until > ctx.now + wait_s or pause_s:
-                return
+            if valid_until > ctx.now + wait_s:
+                return  # the owner has a code that outlasts the rate limit
+            if remaining_s(contact.reset_sent_at + REPLACEMENT_S, ctx.now, REPLACEMENT_S):
+                return  # it is too early to replace the last mail
         else:
             contact.resets_full_at = RESETS.take(contact.resets_full_at, ctx.now)
         contact.reset_sent_at = ctx.now
@@ -141,7 +142,9 @@ class MailReset(Part):
     def _submit(
         self, ctx: Context, me: Object, result: Result, scheme: str, player: str, key: str, unlink: bool
     ) -> Reply:
-        owner, proof, device = ctx.objects.user(player), sensitive(value_of(result)), calling_device(ctx)
+        owner = ctx.objects.user(player)
+        proof = sensitive(value_of(result))
+        device = calling_device(ctx)
         return ctx.call(
             owner,
             self._redeem,
@@ -185,12 +188,15 @@ class MailReset(Part):
     @part.internal("was-reset-by-mail")
     def _sign_in(self, ctx: Context, me: Object, result: Result, device: str, unlink: bool) -> AccountReset:
         generation = value_of(result)["result"]
-        record, contact = self._records.find(ctx, me.named), self._contacts.find(ctx, me.named)
+        record = self._records.find(ctx, me.named)
+        contact = self._contacts.find(ctx, me.named)
         if record is None or contact is None or not has_password(record, contact.name, generation):
             raise credential_revoked()
-        record.generation, record.password_was_reset = generation, False
+        record.generation = generation
+        record.password_was_reset = False
         # By default identities stay, or a game that signs in at each start would link them to a new guest.
-        self._records.sign_out(ctx, me, except_device=device, keep=() if unlink else [*record.identities])
+        kept = [] if unlink else [*record.identities]
+        self._records.sign_out(ctx, me, except_device=device, keep=kept)
         self._contacts.revoke_codes(ctx, contact)
         if contact.email:  # unless it was removed meanwhile
             contact.devices = with_device(contact.devices, device_hash(device))

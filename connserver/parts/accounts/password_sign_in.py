@@ -20,8 +20,6 @@ from connserver.parts.accounts.records import (
     AccountSignIn,
     Records,
     calling_device,
-    credential_revoked,
-    has_password,
 )
 from connserver.parts.accounts.throttle import device_tag, network_tag
 from connserver.parts.part import Part
@@ -117,9 +115,11 @@ class PasswordSignIn(Part):
     @part.internal("chosen")
     def _finish_registration(self, ctx: Context, me: Object, result: Result, name: str = "") -> Result:
         record = self._records.find(ctx, me.named)
-        if result.ok and record is not None:
+        if record is None:
+            return result
+        if result.ok:
             self._records.record_access(ctx, record)
-        elif record is not None and name in ("", record.name):
+        elif name in ("", record.name):  # the claim has failed, so the player is unregistered again
             record.name = ""
             self._records.drop_if_empty(ctx, record)
         return result
@@ -198,7 +198,10 @@ class PasswordSignIn(Part):
     def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply[AccountSignIn]:
         """Sign this device in to an account. Reconnect as the returned `user`."""
         calling_device(ctx)
-        if len(name) > MAX_TYPED_NAME_CHARS or len(name := folded(name)) not in NAME_LENGTHS:
+        if len(name) > MAX_TYPED_NAME_CHARS:  # before folding, which can take quadratic time
+            raise Refused("wrong", WRONG_CREDENTIALS)
+        name = folded(name)
+        if len(name) not in NAME_LENGTHS:
             raise Refused("wrong", WRONG_CREDENTIALS)
         return self.hash_passwords(ctx, name, [password], self._submit_sign_in)
 
@@ -214,8 +217,9 @@ class PasswordSignIn(Part):
         is_unknown: bool = False,
     ) -> Reply:
         if is_unknown:
-            value_of(result)
-            decoy, network = self._credentials.decoy(ctx, name), network_tag(ctx.address)
+            value_of(result)  # a failure of the hashing must look as it does for a registered name
+            decoy = self._credentials.decoy(ctx, name)
+            network = network_tag(ctx.address)
             return ctx.call(
                 decoy,
                 self._credentials.verify_unknown,
@@ -285,7 +289,8 @@ class PasswordSignIn(Part):
     def _request_admission(
         self, ctx: Context, me: Object, player: str, name: str, generation: int | None
     ) -> Reply:
-        target, options = ctx.objects.user(player), self._departures.call_options(ctx, me)
+        target = ctx.objects.user(player)
+        options = self._departures.call_options(ctx, me)
         return ctx.call(
             target,
             self._records.admit,
@@ -328,14 +333,15 @@ class PasswordSignIn(Part):
         keep: list[str] | None = None,
     ) -> PasswordChange:
         player, generation = verified_player(result)
-        record, device = self._records.find(ctx, me.named), browser or calling_device(ctx)
-        if record is None or player != me.named or not has_password(record, name or record.name, generation):
-            raise credential_revoked()
-        record.generation, record.password_was_reset = generation or record.generation, False
-        trusted = {
-            *(keep or ()),
-            *(key for key, link in record.links.items() if has_device(link["devices"], device)),
-        }
+        device = browser or calling_device(ctx)
+        record = self._records.require_password(ctx, me, player, name, generation)
+        record.generation = generation or record.generation
+        record.password_was_reset = False
+        # A thief may have linked an identity, so only those stay that the player lists or has used here.
+        trusted = set(keep or ())
+        for link_id, link in record.links.items():
+            if has_device(link["devices"], device):
+                trusted.add(link_id)
         remaining = [identity for identity in record.identities if identity_id(identity) in trusted]
         unlinked = self._records.sign_out(ctx, me, except_device=device, keep=remaining)
         others = self._records.on_new_password(ctx, record, device, EMAIL in trusted)

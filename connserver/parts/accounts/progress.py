@@ -20,16 +20,23 @@ def new_guest_claims(ctx: Context, user: str) -> dict[str, float]:
 
 def may_lose_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
     """Whether the player may have achieved something, and has no credentials with which to come back."""
-    return not (record.name or record.identities) and may_have_progress(ctx, me, record)
+    if record.name or record.identities:
+        return False
+    return may_have_progress(ctx, me, record)
 
 
 def may_have_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
     """Whether the calling player may have achieved something."""
     created_at = ctx.claims.get("created_at")
-    if created_at is None or not remaining_s(created_at + NEW_GUEST_S, ctx.now, NEW_GUEST_S):
+    if created_at is None:  # an earlier login has created the player
+        return True
+    is_new = remaining_s(created_at + NEW_GUEST_S, ctx.now, NEW_GUEST_S) > 0
+    if not is_new:
         return True
     is_unchanged = all(_has_default(me, field) for field in list(vars(me)))
-    return record.has_paid or not is_unchanged or not may_expire(ctx, me)
+    if record.has_paid or not is_unchanged:
+        return True
+    return not may_expire(ctx, me)
 
 
 def may_expire(ctx: Context, me: Object) -> bool:

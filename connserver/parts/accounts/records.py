@@ -65,23 +65,45 @@ class Records(Part):
             raise Refused("not_registered", "this player has no password yet")
         return record
 
+    def require_password(
+        self, ctx: Context, me: Object, player: str, name: str, generation: int | None
+    ) -> AccountRecord:
+        """Return the caller's record if the password that was verified for `player` is still theirs.
+
+        Raises `Refused` otherwise. A call that an earlier release has stored has no `name` or `generation`.
+        """
+        record = self.find(ctx, me.named)
+        if record is None:  # the account was deleted meanwhile
+            raise credential_revoked()
+        if player != me.named:  # the name belongs to another player
+            raise credential_revoked()
+        if not has_password(record, name or record.name, generation):
+            raise credential_revoked()
+        return record
+
     def ensure(self, ctx: Context, me: Object) -> AccountRecord:
         """Return the player's record. In a new one, the only device is the one that created the guest."""
-        return self.find(ctx, me.named) or ctx.objects.create(
-            self._Record, near=me, player=me.named, browsers=[me.named]
-        )
+        record = self.find(ctx, me.named)
+        if record is None:
+            record = ctx.objects.create(self._Record, near=me, player=me.named, browsers=[me.named])
+        return record
 
     def drop_if_empty(self, ctx: Context, record: AccountRecord) -> None:
         """Delete a record that holds only the defaults of a guest."""
         has_credentials = record.name or record.identities or record.linking
         affects_expiry = record.has_paid or record.http_active_until
-        if not (has_credentials or affects_expiry) and record.browsers == [record.player]:
+        if has_credentials or affects_expiry:
+            return
+        if record.browsers == [record.player]:
             ctx.objects.delete(record)
 
     @part.hook("login", "login")
     def _login(self, ctx: Context, user: str, token: str = "") -> Login:
-        device, record = player_of(token), self.find(ctx, user)
-        if not device or not has_device(record.browsers if record else [user], device):
+        device = player_of(token)
+        record = self.find(ctx, user)
+        # A guest without a record has one device, after which it is named.
+        allowed_devices = record.browsers if record else [user]
+        if not device or not has_device(allowed_devices, device):
             raise Refused("signed_out", f"this browser is not logged in as {user}")
         claims = new_guest_claims(ctx, user) if self.marks_new_guests else {}
         return Login(claims={"browser": device, **claims})
@@ -100,12 +122,14 @@ class Records(Part):
         record = self.find(ctx, me.named)
         # The credential was checked in another partition, and may have been revoked since. Or the account
         # was deleted, and its first device has come back as a new guest with the same login name.
-        if record is None or (name and not has_password(record, name, generation)):
+        if record is None:
+            raise credential_revoked()
+        if name and not has_password(record, name, generation):
             raise credential_revoked()
         if identity:
             if identity not in (*record.identities, *record.linking):
                 raise credential_revoked()
-            self.record_link(ctx, record, identity, browser)
+            self.note_token_use(record, identity, browser)
         record.browsers = with_device(record.browsers, browser)
         self._hash_devices(record)
         self.record_access(ctx, record)
@@ -123,9 +147,7 @@ class Records(Part):
         if (record := self.find(ctx, me.named)) is not None:
             self._hash_devices(record)
 
-    def record_link(
-        self, ctx: Context, record: AccountRecord, identity: str, device: str, at: float = 0.0
-    ) -> None:
+    def note_token_use(self, record: AccountRecord, identity: str, device: str, at: float = 0.0) -> None:
         """Remember that a device has presented a token of an identity, which was linked at the time `at`."""
         link = record.links.get(identity_id(identity), {"at": 0.0, "devices": []})
         record.links[identity_id(identity)] = {
@@ -154,7 +176,8 @@ class Records(Part):
         for identity in sorted({*unlinked, *record.linking} - {*remaining}):
             self.request_release(ctx, self.identity(ctx, identity), record.player)
         remaining_ids = {identity_id(identity) for identity in remaining}
-        record.identities, record.linking = remaining, []
+        record.identities = remaining
+        record.linking = []
         record.links = {key: link for key, link in record.links.items() if key in remaining_ids}
         for listener, identity in product(self.unlink_listeners, unlinked):
             listener(ctx, record.player, identity)
@@ -163,7 +186,8 @@ class Records(Part):
     @part.internal("take-identity", create=True)
     def take_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float = 0.0) -> str:
         """Link an identity to the player unless it has an owner, and return its owner."""
-        me.player = me.player or player
+        if not me.player:
+            me.player = player
         if me.player == player:  # a release that has failed must not undo this claim
             self.stamps.accept(ctx, sent_at, f"{me.ref} {player}")
         return me.player
@@ -227,7 +251,8 @@ class Records(Part):
 
     @part.internal("restore-identity", create=True)
     def _restore_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float) -> None:
-        me.player = player  # its former owner's entry can be a later one
+        # The identity may still have its former owner, whose entry in the ledger can come after this one.
+        me.player = player
         self.take_identity(ctx, me, player, sent_at)
 
 
@@ -244,7 +269,11 @@ def calling_device(ctx: Context) -> str:
 
 def has_password(record: AccountRecord, name: str, generation: int | None) -> bool:
     """Whether a password that was verified in this generation is still the account's."""
-    return record.name == name and (generation is None or generation >= record.generation)
+    if record.name != name:
+        return False
+    if generation is None:  # it was verified by an earlier release, which had no generations
+        return True
+    return generation >= record.generation
 
 
 def credential_revoked() -> Refused:

@@ -78,7 +78,10 @@ class Evidence(Part):
 
     def ensure_activity(self, ctx: Context, me: Object) -> Activity:
         """Return the activity of the player `me`, which is created if necessary."""
-        return self.activity(ctx, me.named) or ctx.objects.create(self._Activity, near=me, player=me.named)
+        activity = self.activity(ctx, me.named)
+        if activity is None:
+            activity = ctx.objects.create(self._Activity, near=me, player=me.named)
+        return activity
 
     def has_spoken(self, ctx: Context, player: str) -> bool:
         """Whether the player's activity contains a line."""
@@ -92,7 +95,8 @@ class Evidence(Part):
 
     def record_speech(self, ctx: Context, me: Object, text: str) -> None:
         """Keep a line of the player `me` as evidence, or raise `Refused` if the player writes too much."""
-        activity, old_conduct = self.ensure_activity(ctx, me), self._penalties.conduct(ctx, me.named)
+        activity = self.ensure_activity(ctx, me)
+        old_conduct = self._penalties.conduct(ctx, me.named)
         if old_conduct is not None and old_conduct.said:
             activity.said += [SaidLine(text=line, at=0.0) for line in old_conduct.said]
             old_conduct.said = []
@@ -101,7 +105,8 @@ class Evidence(Part):
     @part.internal("recent-lines")
     def recent_lines(self, ctx: Context, me: Object) -> list[str]:
         """Return the recorded lines of the player `me`, oldest first."""
-        conduct, activity = self._penalties.conduct(ctx, me.named), self.activity(ctx, me.named)
+        conduct = self._penalties.conduct(ctx, me.named)
+        activity = self.activity(ctx, me.named)
         recorded = [line["text"] for line in activity.said] if activity else []
         return [*conduct.said, *recorded] if conduct else recorded
 

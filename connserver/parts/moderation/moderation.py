@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from math import ceil, inf
+from math import ceil
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Refused, Reply
@@ -115,22 +115,27 @@ class Moderation(Part):
     @part.hook("begin", "on_join", "on_http")
     def _start_waiting_time(self, ctx: Context, me: Object) -> None:
         conduct = self._penalties.conduct(ctx, me.named)
-        has_returned = conduct is not None and is_pseudonym(conduct.player)
-        # A player who has spoken but has no conduct joined before `newcomers_wait_s` was set.
-        if has_returned or (
-            self._newcomers_wait_s and not (conduct or self._evidence.has_spoken(ctx, me.named))
-        ):
+        if conduct is not None:
+            is_newcomer = is_pseudonym(conduct.player)  # an erased player has returned
+        elif self._newcomers_wait_s:
+            # A player who has spoken but has no conduct joined before `newcomers_wait_s` was set.
+            is_newcomer = not self._evidence.has_spoken(ctx, me.named)
+        else:
+            is_newcomer = False
+        if is_newcomer:
             conduct = self._penalties.ensure_conduct(ctx, me)
-            conduct.waits_since, conduct.speaks_at = ctx.now, ctx.now + self._newcomers_wait_s
+            conduct.waits_since = ctx.now
+            conduct.speaks_at = ctx.now + self._newcomers_wait_s
 
     def _reject_newcomer(self, ctx: Context, me: Object) -> None:
         if not self._newcomers_wait_s:
             return
         conduct = self._penalties.conduct(ctx, me.named)
         if conduct is not None and not is_pseudonym(conduct.player):
-            # A reload may have shortened the waiting time.
-            shortened = conduct.waits_since + self._newcomers_wait_s if conduct.waits_since else inf
-            remaining_s = min(conduct.speaks_at, shortened) - ctx.now
+            speaks_at = conduct.speaks_at
+            if conduct.waits_since:  # a reload may have shortened the waiting time
+                speaks_at = min(speaks_at, conduct.waits_since + self._newcomers_wait_s)
+            remaining_s = speaks_at - ctx.now
         elif ctx.session or self._evidence.has_spoken(ctx, me.named):  # the session is older than the option
             return
         else:  # the player's first contact is this HTTP request

@@ -107,11 +107,15 @@ class Penalties(Part):
     def conduct(self, ctx: Context, player: str) -> Conduct | None:
         """Return the conduct of a player in this partition, or else its remnant, or None."""
         conducts = ctx.objects.where(self.Conduct, player=player)
-        return next(iter(conducts or ctx.objects.where(self.Conduct, player=pseudonym_of(player))), None)
+        if not conducts:
+            conducts = ctx.objects.where(self.Conduct, player=pseudonym_of(player))
+        return next(iter(conducts), None)
 
     def ensure_conduct(self, ctx: Context, me: Object) -> Conduct:
         """Return the conduct of the player `me`, which is restored from a remnant or created if necessary."""
-        conduct = self.conduct(ctx, me.named) or ctx.objects.create(self.Conduct, near=me, player=me.named)
+        conduct = self.conduct(ctx, me.named)
+        if conduct is None:
+            conduct = ctx.objects.create(self.Conduct, near=me, player=me.named)
         if is_pseudonym(conduct.player):
             ctx.timer("expiry", on=conduct).cancel()
             ctx.call(self._tombstone(ctx, conduct.player), self._set_tombstone, sent_at=ctx.now, remnant="")
@@ -158,9 +162,15 @@ class Penalties(Part):
     def _penalize_by_moderator(
         self, ctx: Context, me: Object, name: str, penalty: PenaltyName, minutes: float | None, because: str
     ) -> Reply:
-        user, for_s = ctx.objects.user(name), None if minutes is None else 60 * minutes
-        order: dict[str, Any] = {"penalty": penalty, "for_s": for_s, "because": because, "by": me.named}
-        order["spare"] = self._role
+        user = ctx.objects.user(name)
+        for_s = None if minutes is None else 60 * minutes
+        order: dict[str, Any] = {
+            "penalty": penalty,
+            "for_s": for_s,
+            "because": because,
+            "by": me.named,
+            "spare": self._role,
+        }
         return ctx.call(user, self.set_penalty, then=self._try_tombstone, name=name, order=order, **order)
 
     @part.internal(JUDGE)
@@ -213,20 +223,29 @@ class Penalties(Part):
         user = ctx.objects.user(player)
         previous: Penalty | None = getattr(conduct, penalty)
         had_penalty = previous is not None and _is_active(previous, ctx.now)
-        is_lifted = for_s is not None and not for_s > 0
-        until = None if for_s is None else ctx.now if is_lifted else ctx.now + min(for_s, MAX_PENALTY_S)
+        is_lifted = False
+        if for_s is None:
+            until = None
+        elif for_s > 0:
+            until = ctx.now + min(for_s, MAX_PENALTY_S)
+        else:
+            until = ctx.now
+            is_lifted = True
         imposed = Penalty(until=until, because=clean_reason(because), by=by)
+        is_by_moderator = bool(spare)  # `by` cannot tell, because a moderator can have the login name "game"
         # Players can trigger the game's own penalties at will, so these settle nothing that a person handles.
-        is_automatic = by == BY_GAME and not spare and not is_lifted
-        if is_automatic and previous and previous["by"] != BY_GAME and _end_of(previous) > _end_of(imposed):
-            imposed = previous
+        is_automatic = by == BY_GAME and not is_by_moderator and not is_lifted
+        if is_automatic and previous is not None:
+            was_by_person = previous["by"] != BY_GAME
+            if was_by_person and _end_of(previous) > _end_of(imposed):
+                imposed = previous
         setattr(conduct, penalty, None if is_lifted else imposed)
         self._record(ctx, conduct, penalty, is_automatic=is_automatic)
         ctx.tell(
             user, f"{self.name}.penalty", penalty=penalty, until=imposed["until"], because=imposed["because"]
         )
         if not is_lifted:
-            if spare:
+            if is_by_moderator:
                 self._mentions.register(ctx, conduct, by)
             if not is_automatic:
                 self._close_case(ctx, player)
@@ -256,8 +275,8 @@ class Penalties(Part):
     ) -> None:
         conduct = self.ensure_conduct(ctx, me)
         current: Penalty | None = getattr(conduct, penalty)
-        is_milder = current is not None and (imposed is None or _end_of(imposed) < _end_of(current))
-        if is_milder and at < conduct.judged_at.get(penalty, 0.0):
+        is_outdated = at < conduct.judged_at.get(penalty, 0.0)
+        if is_outdated and _is_milder(imposed, current):
             return  # a verdict that was in flight in a backup is recorded again, after the later ones
         setattr(conduct, penalty, imposed)
         conduct.judged_at[penalty] = at
@@ -306,9 +325,8 @@ class Penalties(Part):
         has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
         if penalties or has_case:
             remnant = self._create_remnant(ctx, pseudonym_of(user), penalties)
-            self._schedule_remnant_expiry(
-                ctx, remnant, inf if has_case else max(map(_end_of, penalties.values()))
-            )
+            until = inf if has_case else max(map(_end_of, penalties.values()))
+            self._schedule_remnant_expiry(ctx, remnant, until)
 
     def _create_remnant(self, ctx: Context, pseudonym: str, penalties: dict[str, Any]) -> Conduct:
         remnant = ctx.objects.create(self.Conduct, player=pseudonym, **penalties)
@@ -332,7 +350,8 @@ class Penalties(Part):
     def _set_tombstone(self, ctx: Context, me: Tombstone, remnant: str, sent_at: float = 0.0) -> None:
         if is_overtaken(ctx, sent_at, me.sent_at):
             return
-        me.remnant, me.sent_at = remnant, sent_at
+        me.remnant = remnant
+        me.sent_at = sent_at
         if not remnant:
             ctx.objects.delete(me)
 
@@ -355,11 +374,9 @@ class Penalties(Part):
     ) -> Reply | Result:
         if result.error == "not_found":
             raise ClientError("not_found", f"there is no user {name}; check the login name")
-        return (
-            ctx.call(result["result"], self._set_remnant_penalty, name=name, order=order)
-            if result.ok
-            else result
-        )
+        if not result.ok:
+            return result
+        return ctx.call(result["result"], self._set_remnant_penalty, name=name, order=order)
 
     @part.internal(JUDGE_REMNANT)
     def _set_remnant_penalty(
@@ -369,7 +386,8 @@ class Penalties(Part):
         if not is_pseudonym(me.player):  # the player has logged in while this call was in flight
             raise Refused("returned", f"{name} has just logged in again; repeat the request")
         verdict = self._impose(ctx, me, name, **{**order, "because": ""})  # a reason could name the player
-        if verdict["until"] != ctx.now:
+        is_lifted = verdict["until"] == ctx.now
+        if not is_lifted:
             self._schedule_remnant_expiry(ctx, me, inf)
         return verdict
 
@@ -402,6 +420,13 @@ def _anonymous_penalties(conduct: Penalties.Conduct, now: float) -> dict[str, Pe
 
 def _end_of(penalty: Penalty) -> float:
     return inf if penalty["until"] is None else penalty["until"]
+
+
+def _is_milder(imposed: Penalty | None, current: Penalty | None) -> bool:
+    """Whether `imposed` would lift or shorten the current penalty."""
+    if current is None:
+        return False
+    return imposed is None or _end_of(imposed) < _end_of(current)
 
 
 def _is_active(penalty: Penalty, now: float) -> bool:

@@ -95,7 +95,8 @@ class Reports(Part):
 
         def add_evidence(self, lines: list[str]) -> None:
             self.said = self.evidence()
-            known, size = set(self.said), size_of(self.said)
+            known = set(self.said)
+            size = size_of(self.said)
             for text in dict.fromkeys(lines):
                 if text not in known and size < MAX_CASE_EVIDENCE_BYTES:
                     self.said.append(text)
@@ -117,7 +118,8 @@ class Reports(Part):
             return player == self.player
 
         def pseudonymize_player(self, ctx: Context, player: str) -> None:
-            self.player, self.said = pseudonym_of(player), []
+            self.player = pseudonym_of(player)
+            self.said = []
             self.reports = [
                 Report(by=report["by"], because=ERASED_REASON, at=report["at"], said=[])
                 for report in self.reports
@@ -150,7 +152,8 @@ class Reports(Part):
 
     @part.method("report", rate_hz=0.2)
     def _report(self, ctx: Context, me: Object, name: LoginName, because: str = "") -> Reply[None]:
-        reported, because = ctx.objects.user(name), clean_reason(because)
+        reported = ctx.objects.user(name)
+        because = clean_reason(because)
         self._evidence.ensure_activity(ctx, me).record_report(ctx.now)
         return ctx.call(
             reported, self._evidence.recent_lines, then=self._submit_report, player=name, because=because
@@ -189,7 +192,8 @@ class Reports(Part):
         for earlier in case.reports:
             if earlier["by"] == report["by"]:
                 earlier["because"] = report["because"] or earlier["because"]
-                earlier["at"], earlier["said"] = report["at"], report["said"]
+                earlier["at"] = report["at"]
+                earlier["said"] = report["said"]
                 return
         case.count += 1
         if len(case.reports) < MAX_REPORTS:
@@ -206,11 +210,14 @@ class Reports(Part):
 
     def _move_to_top(self, ctx: Context, case: Case) -> None:
         queue = self._load_queue(ctx)
-        queue.counted = queue.last = case.number = queue.last + 1
+        queue.last += 1
+        queue.counted = queue.last
+        case.number = queue.last
         self._move_case(ctx, case, case.number // PAGE_SIZE)
 
     def _move_case(self, ctx: Context, case: Case, page: int) -> None:
-        queue, previous_page = self._load_queue(ctx), case.page
+        queue = self._load_queue(ctx)
+        previous_page = case.page
         case.page = page
         self._count_page(ctx, queue, previous_page)
         self._count_page(ctx, queue, page)
@@ -224,8 +231,9 @@ class Reports(Part):
             if all(report["at"] < ctx.now - STALE_AFTER_S for report in case.reports):
                 self._mentions.withdraw(ctx, case)
                 ctx.objects.delete(case)
-        before = queue.pages[str(oldest_page)]
-        if self._count_page(ctx, queue, oldest_page) >= before:
+        cases_before = queue.pages[str(oldest_page)]
+        cases_after = self._count_page(ctx, queue, oldest_page)
+        if cases_after >= cases_before:
             ctx.log.warning(
                 "a report was refused because the queue is full; review `cs-cluster user reports`"
             )
@@ -313,10 +321,8 @@ class Reports(Part):
 
     @part.hook("export-reports", "on_export")
     def _export_reports(self, ctx: Context, me: Object) -> dict[str, Any]:
-        activity, cases = (
-            self._evidence.activity(ctx, me.named),
-            self._mentions.holders_of(ctx, me.named, self.Case),
-        )
+        activity = self._evidence.activity(ctx, me.named)
+        cases = self._mentions.holders_of(ctx, me.named, self.Case)
         export: dict[str, Any] = {}
         self._mentions.request_backfill(ctx)
         if self._evidence.predates_index(ctx, me):
@@ -333,12 +339,10 @@ class Reports(Part):
     def _list_own_reports(
         self, ctx: Context, me: Queue, player: str, cases: list[str]
     ) -> list[dict[str, Any]]:
-        """Return the reports that a player has filed, without the reported players' names, which are their
-        data.
-        """
-        return [
-            {"because": report["because"], "at": report["at"]}
-            for case in (ctx.objects.get(oid, self.Case) for oid in cases)
-            for report in (case.reports if case else ())
-            if report["by"] == player
-        ]
+        """Return the reports that a player has filed. The reported names are other players' data."""
+        own_reports: list[Report] = []
+        for oid in cases:
+            case = ctx.objects.get(oid, self.Case)
+            if case is not None:
+                own_reports += [report for report in case.reports if report["by"] == player]
+        return [{"because": report["because"], "at": report["at"]} for report in own_reports]
