@@ -73,7 +73,8 @@ class Channel(RoomObject, Holder):
 
     def rename(self, player: str, name: str, picture: str) -> None:
         for line in self.lines_of(player).values():
-            line["name"], line["picture"] = name, picture
+            line["name"] = name
+            line["picture"] = picture
 
     def mentioned_players(self) -> list[str]:
         return [line["user"] for line in self.lines.values()]
@@ -134,7 +135,10 @@ class Chat(Moderation):
         self._max_length = max_length or DEFAULT_LINE_CHARS
         # A game's own `check` may accept or shorten longer messages than the default allows.
         has_own_check = type(self).check is not Chat.check
-        self._max_input = max_length or (MAX_LINE_CHARS if has_own_check else DEFAULT_LINE_CHARS)
+        if has_own_check and max_length is None:
+            self._max_input = MAX_LINE_CHARS
+        else:
+            self._max_input = self._max_length
         self._blocked_words = WordFilter(blocked_words)
         self._public_rooms = {name, *(f"{name}:{composed(channel)}" for channel in channels)}
         self._max_lines = lines
@@ -167,7 +171,8 @@ class Chat(Moderation):
     @part.method("say", rate_hz=4)
     def _say(self, ctx: Context, me: Object, room: str, text: str) -> Reply[PostedLine]:
         self._check_length(text, self._max_input)
-        channel, text = self._channel(ctx, room), visible_text(text)
+        channel = self._channel(ctx, room)
+        text = visible_text(text)
         self._check_length(text, self._max_input)
         text = approved_text(self.check, self.check(ctx, text))
         verdict = self.check_speech(ctx, me, text)  # type: ignore[func-returns-value]
@@ -204,7 +209,8 @@ class Chat(Moderation):
     @part.hook("renamed", "on_profile")
     def _rename_everywhere(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         """Update the player's lines, also in channels that the player has left and `on_profile` misses."""
-        index, (name, picture) = self._mentions.index_of(ctx, me.named), _appearance(me.named, profile)
+        index = self._mentions.index_of(ctx, me.named)
+        name, picture = _appearance(me.named, profile)
         if index is None:
             if self._evidence.recent_lines(ctx, me):
                 self._mentions.request_backfill(ctx)

@@ -106,7 +106,8 @@ class Leaderboard(Part):
         self._lowest = lowest
         super().__init__(plugin, name)
         self._stamps = Stamps(plugin, name)
-        option, rows = f"places of the leaderboard {name}", f"{name}-board.players"
+        option = f"places of the leaderboard {name}"
+        rows = f"{name}-board.players"
         plugin.retentions.append(Retention(option, places, "entries", rows, "score", "deletes {}"))
 
     # --- for the game ---
@@ -124,7 +125,8 @@ class Leaderboard(Part):
         """
         check_player(player)
         shown, picture = name_and_picture(profile)
-        score_filter, score = self._filter(ctx, _checksum(player)), clamp_score(score)
+        score_filter = self._filter(ctx, _checksum(player))
+        score = clamp_score(score)
         ctx.call(
             score_filter,
             self._filter_score,
@@ -196,7 +198,7 @@ class Leaderboard(Part):
             return
         if not self._stamps.admits_score(ctx, sent_at, player):
             return
-        self._may_be_on_board(ctx, me, player)  # a later fetch would miss this score while it is parked
+        self._ensure_checksums(ctx, me, player)  # a later fetch would miss this score while it is parked
         row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
         ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, sent_at=sent_at, **row)
         if me.checksums is not None and _checksum(player) not in me.checksums:
@@ -224,22 +226,28 @@ class Leaderboard(Part):
             return  # the cutoff may be from before a removal
         # During a reload, the board's size can differ from the filter's. Earlier releases omit `places`.
         answer: Any = result.value or {}
-        me.last, me.places = answer.get("result"), answer.get("places", self._places)
+        me.last = answer.get("result")
+        me.places = answer.get("places", self._places)
 
     @part.internal("forget", create=True)
     def _clear_cutoff(self, ctx: Context, me: _Filter) -> None:
-        me.last, me.cleared_at = None, ctx.now
+        me.last = None
+        me.cleared_at = ctx.now
 
     @part.internal("filter-removal", create=True)
     def _filter_removal(self, ctx: Context, me: _Filter, player: str, sent_at: float = 0.0) -> None:
-        if self._stamps.accept(ctx, sent_at, removal_of(player)) and self._may_be_on_board(ctx, me, player):
+        if not self._stamps.accept(ctx, sent_at, removal_of(player)):
+            return
+        if self._may_be_on_board(ctx, me, player):
             ctx.call(self._board(ctx), self._remove_rows, player=player, sent_at=sent_at)
 
     @part.internal("filter-profile", create=True)
     def _filter_profile(
         self, ctx: Context, me: _Filter, player: str, shown: str, picture: str, sent_at: float = 0.0
     ) -> None:
-        if self._stamps.accept(ctx, sent_at, profile_of(player)) and self._may_be_on_board(ctx, me, player):
+        if not self._stamps.accept(ctx, sent_at, profile_of(player)):
+            return
+        if self._may_be_on_board(ctx, me, player):
             ctx.call(
                 self._board(ctx),
                 self._set_profile,
@@ -251,10 +259,16 @@ class Leaderboard(Part):
 
     def _may_be_on_board(self, ctx: Context, score_filter: _Filter, player: str) -> bool:
         """Look a player up in the filter's checksums, and start fetching them if it has none."""
+        checksums = self._ensure_checksums(ctx, score_filter, player)
+        return score_filter.is_fetching or _checksum(player) in checksums
+
+    def _ensure_checksums(self, ctx: Context, score_filter: _Filter, player: str) -> list[int]:
+        """Return the checksums of this player's filter, which are incomplete while it `is_fetching`."""
         if score_filter.checksums is None:
-            score_filter.checksums, score_filter.is_fetching = [], True
+            score_filter.checksums = []
+            score_filter.is_fetching = True
             self._fetch_checksums(ctx, score_filter, _checksum(player) % FILTERS)
-        return score_filter.is_fetching or _checksum(player) in score_filter.checksums
+        return score_filter.checksums
 
     @part.internal("fetch-checksums")
     def _fetch_checksums(self, ctx: Context, me: _Filter, door: int) -> None:
@@ -283,7 +297,8 @@ class Leaderboard(Part):
         sent_at: float = 0.0,
     ) -> dict[str, int | None]:
         """Insert a score. Returns the new cutoff as `result`, which is None unless the board is full."""
-        players, scores = me.players, me.scores
+        players = me.players
+        scores = me.scores
         old_index = players.index(player) if player in players else None
         is_better = old_index is None or self._sort_key(score) < self._sort_key(scores[old_index])
         if is_better and self._stamps.admits_score(ctx, sent_at, player):
@@ -303,7 +318,9 @@ class Leaderboard(Part):
     def _remove_rows(self, ctx: Context, me: _Board, player: str | None, sent_at: float = 0.0) -> None:
         """Remove a player's row, or all rows, except those that were submitted later."""
         sent_at = sent_at or ctx.now  # an operator sends no time
-        if self._stamps.accept(ctx, sent_at, removal_of(player)) and (player is None or player in me.players):
+        is_latest = self._stamps.accept(ctx, sent_at, removal_of(player))
+        affects_board = player is None or player in me.players
+        if is_latest and affects_board:
             columns = self._columns(me)
             newer = [index for index, time in enumerate(me.times) if is_overtaken(ctx, sent_at, time)]
             if player is None:
@@ -326,13 +343,13 @@ class Leaderboard(Part):
     ) -> None:
         """Replace the profile in a player's row, if the row has one."""
         is_latest = self._stamps.accept(ctx, sent_at, profile_of(player))
-        if (
-            is_latest
-            and player in me.players[: len(me.shown)]
-            and me.shown[index := me.players.index(player)]
-        ):
-            me.shown[index], me.pictures[index] = shown, picture
-            self._trim(me)
+        if is_latest and player in me.players:
+            index = me.players.index(player)
+            has_profile = index < len(me.shown) and bool(me.shown[index])
+            if has_profile:
+                me.shown[index] = shown
+                me.pictures[index] = picture
+                self._trim(me)
         self._delete_if_empty(ctx, me)
 
     @part.internal("list-checksums", create=True)
@@ -347,7 +364,10 @@ class Leaderboard(Part):
         """Return `count` rows after a place, or on each side of a player."""
         players = me.players[: self._places]  # the board may have had more places
         if player is not None:
-            after, count = window_around(players.index(player), count) if player in players else (0, 0)
+            if player in players:
+                after, count = window_around(players.index(player), count)
+            else:
+                count = 0
         rows = [self._row(me, index) for index in range(after, min(after + count, len(players)))]
         self._delete_if_empty(ctx, me)
         return {"rows": rows}

@@ -96,6 +96,10 @@ class Mentions(Part):
             self.holders.pop(holder, None)
             self.lasting = [other for other in self.lasting if other != holder]
 
+        def may_have_lasting(self) -> bool:
+            """Whether any holder outlasts an erasure. One whose entry was dropped may."""
+            return bool(self.lasting or self.incomplete)
+
         def add_lasting(self, other: Mentions.MentionIndex) -> None:
             """Take over the lasting holders of another index, including any that it has dropped."""
             self.holders.update({holder: other.holders[holder] for holder in other.lasting})
@@ -126,17 +130,23 @@ class Mentions(Part):
         return next(iter(ctx.objects.where(self.MentionIndex, player=player)), None)
 
     def _ensure_index(self, ctx: Context, player: str) -> MentionIndex:
-        return self.index_of(ctx, player) or ctx.objects.create(self.MentionIndex, player=player)
+        index = self.index_of(ctx, player)
+        if index is None:
+            index = ctx.objects.create(self.MentionIndex, player=player)
+        return index
 
     def has_lasting_holders(self, ctx: Context, player: str) -> bool:
         """Whether any object may keep the player's pseudonym after an erasure."""
         indexes = (self.index_of(ctx, name) for name in (player, pseudonym_of(player)))
-        return any(index and (index.lasting or index.incomplete) for index in indexes)
+        return any(index is not None and index.may_have_lasting() for index in indexes)
 
     def holders_of(self, ctx: Context, player: str, *kinds: type[Holder]) -> list[str]:
         """Return the IDs of the objects of these kinds that may mention a player of this partition."""
-        index, names = self.index_of(ctx, player), {kind.__name__ for kind in kinds}
-        return [holder for holder, kind in index.holders.items() if kind in names] if index else []
+        index = self.index_of(ctx, player)
+        if index is None:
+            return []
+        names = {kind.__name__ for kind in kinds}
+        return [holder for holder, kind in index.holders.items() if kind in names]
 
     def _eraser(self, ctx: Context) -> Ref[Eraser]:
         return ctx.objects.named(self.Eraser, self.name)
@@ -165,7 +175,8 @@ class Mentions(Part):
             index = ctx.objects.create(self.MentionIndex, near=me, player=me.named)
             self.request_backfill(ctx)
         index.holders[holder] = kind
-        index.copied, index.added_at = [], ctx.now
+        index.copied = []
+        index.added_at = ctx.now
         if is_lasting and holder not in index.lasting:
             index.lasting.append(holder)
         if len(index.holders) > MAX_HOLDERS:
@@ -199,7 +210,8 @@ class Mentions(Part):
     @part.internal("remove-mention")
     def remove_from_index(self, ctx: Context, me: Object, holder: str, sent_at: float = 0.0) -> None:
         """Remove a holder from the index of the player `me`, unless it may have registered again since."""
-        if (index := self.index_of(ctx, me.named)) and not is_overtaken(ctx, sent_at, index.added_at):
+        index = self.index_of(ctx, me.named)
+        if index and not is_overtaken(ctx, sent_at, index.added_at):
             index.remove(holder)
 
     @part.internal("ignore-result")
@@ -212,9 +224,10 @@ class Mentions(Part):
     def _begin_erasure(self, ctx: Context, user: str, temporary: bool) -> None:
         index = self.index_of(ctx, user)
         if not temporary:
-            holders, incomplete = (list(index.holders), index.incomplete) if index else ([], [])
+            holders = list(index.holders) if index else []
+            incomplete = index.incomplete if index else []
             ctx.call(self._eraser(ctx), self._erase, player=user, holders=holders, incomplete=incomplete)
-            if index is not None and (index.lasting or index.incomplete):
+            if index is not None and index.may_have_lasting():
                 remnant = self._ensure_index(ctx, pseudonym_of(user))
                 remnant.add_lasting(index)
                 ctx.timer("expiry", on=remnant).set(self._delete_index, after_s=PSEUDONYM_RETENTION_S)
@@ -273,7 +286,8 @@ class Mentions(Part):
             return
         # If the holders registered again instead, a second erasure could come first, and they would forget.
         self._ensure_index(ctx, me.named).add_lasting(remnant)
-        holders, incomplete = remnant.lasting, remnant.incomplete
+        holders = remnant.lasting
+        incomplete = remnant.incomplete
         ctx.call(
             self._eraser(ctx), self._restore_all, player=me.named, holders=holders, incomplete=incomplete
         )
@@ -310,20 +324,24 @@ class Mentions(Part):
 
     @part.internal("backfill")
     def _backfill(self, ctx: Context, me: Eraser) -> None:
-        me.has_backfilled, me.is_retry_due = True, False
+        me.has_backfilled = True
+        me.is_retry_due = False
         for kind in self._holder_kinds.values():
             me.backfill_sweeps += 1
             ctx.each(kind, self._register_all, then=self._end_backfill_sweep)
 
     @part.internal("end-backfill-sweep")
     def _end_backfill_sweep(self, ctx: Context, me: Eraser, result: Result) -> None:
-        me.backfill_sweeps, me.backfilled_at = me.backfill_sweeps - 1, ctx.now
+        me.backfill_sweeps -= 1
+        me.backfilled_at = ctx.now
         self._check_sweep(ctx, me, result)
 
     @part.internal("require-backfill", create=True)
     def _require_backfill(self, ctx: Context, me: Eraser, since: float) -> bool:
         """Refuse an export that has read a player's index at the time `since`, before it was complete."""
-        if not me.has_backfilled or me.backfill_sweeps or since < me.backfilled_at + REGISTRATION_GRACE_S:
+        has_finished = me.has_backfilled and not me.backfill_sweeps
+        was_read_too_early = since < me.backfilled_at + REGISTRATION_GRACE_S
+        if not has_finished or was_read_too_early:
             reason = "data from before the server's upgrade is being indexed: try again in a few seconds"
             raise ClientError("overloaded", reason, retry_after_ms=2000)
         return True
@@ -350,7 +368,8 @@ class Mentions(Part):
     @part.internal("schedule-retry", create=True)
     def _schedule_retry(self, ctx: Context, me: Eraser) -> None:
         if not me.is_retry_due:
-            me.retries, me.is_retry_due = me.retries + 1, True
+            me.retries += 1
+            me.is_retry_due = True
             self._set_retry_timer(ctx, me)
 
     def _set_retry_timer(self, ctx: Context, eraser: Eraser) -> None:

@@ -78,10 +78,13 @@ class Stamps(part.Part):
         if self.is_overtaken(ctx, sent_at, subject):
             return False
         if sent_at:
-            table = next(iter(ctx.objects.where(self._Table)), None) or ctx.objects.create(self._Table)
+            table = next(iter(ctx.objects.where(self._Table)), None)
+            if table is None:
+                table = ctx.objects.create(self._Table)
             table.times[_checksum(subject)] = sent_at
             if len(table.times) > MAX_STAMPS:
-                del table.times[min(table.times, key=table.times.__getitem__)]
+                oldest = min(table.times, key=table.times.__getitem__)
+                del table.times[oldest]
             ctx.timer("expiry", on=table).set(self._delete, after_s=RETENTION_S)
         return True
 

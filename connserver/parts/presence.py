@@ -29,8 +29,9 @@ from connserver.protocol.ids import format_oid, named_id
 
 MAX_FRIENDS: Final = 2000
 MAX_REQUESTS: Final = 100
-MAX_NOTICES, NOTICES_S = 40, 600.0
-"""Strangers can cause this many events in this time, so that they cannot push out a player's other events."""
+NOTICES_S: Final = 600.0
+MAX_NOTICES: Final = 40
+"""Strangers can cause this many events per NOTICES_S, so that they cannot push out a player's other events."""
 MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
 ROLL_CALL_WAIT_S: Final = 2.0
@@ -96,11 +97,16 @@ class Presence(Part):
         def set_request(self, ctx: Context, sender: str, *, pending: bool) -> None:
             if pending == (sender in self.requests):
                 return
-            (self.requests.append if pending else self.requests.remove)(sender)
+            if pending:
+                self.requests.append(sender)
+            else:
+                self.requests.remove(sender)
             if abs(ctx.now - self.notices_since) >= NOTICES_S:
-                self.notices, self.notices_since = 0, ctx.now
+                self.notices = 0
+                self.notices_since = ctx.now
             is_own_answer = ctx.user_name == self.owner
-            self.notices += not is_own_answer
+            if not is_own_answer:
+                self.notices += 1
             if is_own_answer or self.notices <= MAX_NOTICES:
                 event = f"{self.PART.name}.requests_changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=sender, pending=pending)
@@ -139,15 +145,19 @@ class Presence(Part):
 
     @part.internal("edit-list")
     def _edit(self, ctx: Context, me: Object, name: str, is_friend: bool) -> Reply[AddedFriend] | None:
-        return (self._add if is_friend else self._remove)(ctx, me, name)
+        if is_friend:
+            return self._add(ctx, me, name)
+        self._remove(ctx, me, name)
+        return None
 
     def _friend_list(self, ctx: Context, owner: str) -> FriendList | None:
         return next(iter(ctx.objects.where(self.FriendList, owner=owner)), None)
 
     def _ensure_list(self, ctx: Context, me: Object) -> FriendList:
-        return self._friend_list(ctx, me.named) or ctx.objects.create(
-            self.FriendList, near=me, owner=me.named
-        )
+        friend_list = self._friend_list(ctx, me.named)
+        if friend_list is None:
+            friend_list = ctx.objects.create(self.FriendList, near=me, owner=me.named)
+        return friend_list
 
     def _requests(self, ctx: Context, me: Object) -> list[str]:
         friend_list = self._friend_list(ctx, me.named)
@@ -267,7 +277,8 @@ class Presence(Part):
     @part.internal(ON_BLOCK)
     def _end_friendship(self, ctx: Context, me: Object, name: str) -> None:
         self._drop_request(ctx, me, name)
-        if (friend_list := self._friend_list(ctx, me.named)) is not None and self._find(ctx, me, name):
+        friend_list = self._friend_list(ctx, me.named)
+        if friend_list is not None and self._find(ctx, me, name):
             friend_list.forget_player(ctx, name)
             self._send_current(ctx, me, name)
 
@@ -368,9 +379,9 @@ class Presence(Part):
     def _call_roll(self, ctx: Context, me: Object, friends: dict[str, bool]) -> None:
         if not friends:
             return
-        roll_call = self._roll_call(ctx, me.named) or ctx.objects.create(
-            self.RollCall, near=me, owner=me.named
-        )
+        roll_call = self._roll_call(ctx, me.named)
+        if roll_call is None:
+            roll_call = ctx.objects.create(self.RollCall, near=me, owner=me.named)
         roll_call.awaited.update({_user_id(name): listed for name, listed in friends.items()})
         online = ctx._is_present(me)
         for name in friends:
@@ -380,7 +391,10 @@ class Presence(Part):
     @part.internal("greet")
     def _greet(self, ctx: Context, me: Object, friend: str, online: bool) -> bool:
         """Return whether this user is online for that friend. An offline user's list is not even read."""
-        if not ctx._is_present(me) or (entry := self._find(ctx, me, friend)) is None:
+        if not ctx._is_present(me):
+            return False
+        entry = self._find(ctx, me, friend)
+        if entry is None:
             return False
         if entry["online"] is None:
             self._receive_status(ctx, me, friend, online)
@@ -398,21 +412,20 @@ class Presence(Part):
         if not result.ok:
             resend_later(ctx, self._greet_again, name=name)
             return
-        answer = bool(result["result"])
-        has_status_changed = answer and online != ctx._is_present(me)
-        if answer == listed and not has_status_changed:
+        is_friend_online = bool(result["result"])  # only then has the friend noted the greeting
+        has_noted_old_status = is_friend_online and online != ctx._is_present(me)
+        if is_friend_online == listed and not has_noted_old_status:
             return
         entry = self._find(ctx, me, name)
-        if has_status_changed or (answer and entry is None):
-            self._send_current(ctx, me, name)  # the friend has noted an outdated greeting
-        if entry is None or entry["online"] in (None, answer):
+        has_noted_ended_friendship = is_friend_online and entry is None
+        if has_noted_old_status or has_noted_ended_friendship:
+            self._send_current(ctx, me, name)
+        if entry is None or entry["online"] in (None, is_friend_online):
             return
-        if listed is None:
-            self._greet_again(
-                ctx, me, name
-            )  # another message has crossed this answer, and either may be newer
+        if listed is None:  # another message has crossed this answer, and either may be newer
+            self._greet_again(ctx, me, name)
         else:
-            self._update(ctx, me, entry, answer)
+            self._update(ctx, me, entry, is_friend_online)
 
     @part.internal("greet-again")
     def _greet_again(self, ctx: Context, me: Object, name: str) -> None:

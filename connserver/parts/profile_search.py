@@ -25,7 +25,8 @@ class ProfileSearch(Part):
     def __init__(
         self, plugin: Plugin, name: str, card: Any, list_player: Callable[[Context, Object], bool]
     ) -> None:
-        self._card, self._list_player = card, list_player
+        self._card = card
+        self._list_player = list_player
         super().__init__(plugin, name)
 
     @part.method("search", rate_hz=8)
@@ -55,7 +56,8 @@ class ProfileSearch(Part):
 
     @part.internal("claim-sweep", create=True)
     def _claim(self, ctx: Context, me: _Sweep) -> bool:
-        is_first, me.is_started = not me.is_started, True
+        is_first = not me.is_started
+        me.is_started = True
         return is_first
 
     @part.internal("list-everyone")

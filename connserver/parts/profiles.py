@@ -101,7 +101,10 @@ class Profiles(Part):
         return next(iter(ctx.objects.where(self.Card, player=me.named)), None)
 
     def _ensure_card(self, ctx: Context, me: Object) -> Card:
-        return self._card(ctx, me) or ctx.objects.create(self.Card, near=me, player=me.named)
+        card = self._card(ctx, me)
+        if card is None:
+            card = ctx.objects.create(self.Card, near=me, player=me.named)
+        return card
 
     @part.hook("profile", "profile")
     def _profile(self, ctx: Context, me: Object) -> dict[str, str]:
@@ -110,7 +113,8 @@ class Profiles(Part):
 
     def _list_player(self, ctx: Context, me: Object) -> bool:
         card = self._ensure_card(ctx, me)
-        is_new, card.listed_as = card.listed_as is None, card.profile()["name"]
+        is_new = card.listed_as is None
+        card.listed_as = card.profile()["name"]
         return is_new
 
     def _publish(self, ctx: Context, me: Object, card: Card) -> None:
@@ -124,7 +128,8 @@ class Profiles(Part):
         claimed_name, picture = (str(ctx.claims.get(claim) or "") for claim in ("name", "picture"))
         if not (claimed_name or picture or self._card(ctx, me)):
             return
-        previous, card = self._profile(ctx, me), self._ensure_card(ctx, me)
+        previous = self._profile(ctx, me)
+        card = self._ensure_card(ctx, me)
         card.login_picture = picture
         # A muted player could otherwise speak by renaming the account at its provider.
         with suppress(Refused):
@@ -158,7 +163,9 @@ class Profiles(Part):
 
     @part.method("get")
     def _get(self, ctx: Context, me: Object, user: LoginName = "") -> dict[str, str] | Reply[dict[str, str]]:
-        return ctx.call(ctx.objects.user(user), self._show) if user else self._profile(ctx, me)
+        if user:
+            return ctx.call(ctx.objects.user(user), self._show)
+        return self._profile(ctx, me)
 
     @part.internal("show")
     def _show(self, ctx: Context, me: Object) -> dict[str, str]:

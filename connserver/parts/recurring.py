@@ -66,12 +66,18 @@ class Recurring(Part):
     @part.hook("logged-in", "on_join")
     def _start_on_login(self, ctx: Context, me: Object) -> None:
         markers = ctx.objects.where(self._StartMarker)
-        is_recent = markers and abs(ctx.now - markers[0].at) < DAY_S
-        if not is_recent or markers[0].form != self._schedule_key or markers[0].level < ctx.level:
-            for marker in markers:
-                ctx.objects.delete(marker)
-            ctx.objects.create(self._StartMarker, form=self._schedule_key, level=int(ctx.level), at=ctx.now)
-            ctx.call(ctx.objects.named(self._Clock, self.name), self._start)
+        if markers and self._is_current(ctx, markers[0]):
+            return
+        for marker in markers:
+            ctx.objects.delete(marker)
+        ctx.objects.create(self._StartMarker, form=self._schedule_key, level=int(ctx.level), at=ctx.now)
+        ctx.call(ctx.objects.named(self._Clock, self.name), self._start)
+
+    def _is_current(self, ctx: Context, marker: _StartMarker) -> bool:
+        is_recent = abs(ctx.now - marker.at) < DAY_S
+        has_same_schedule = marker.form == self._schedule_key
+        predates_upgrade = marker.level < ctx.level
+        return is_recent and has_same_schedule and not predates_upgrade
 
     @part.internal("start", create=True)
     def _start(self, ctx: Context, me: _Clock) -> None:
@@ -86,15 +92,20 @@ class Recurring(Part):
             return
         self._adopt_schedule(ctx, me)
         if me.due <= ctx.now:
-            me.last_run, me.form, me.due = me.due, self._schedule_key, self._schedule.next(ctx.now)
+            me.last_run = me.due
+            me.form = self._schedule_key
+            me.due = self._schedule.next(ctx.now)
             ctx.call(me, self._fire, is_rearmed=True)
         self._set_timers(ctx, me)
 
     def _adopt_schedule(self, ctx: Context, clock: _Clock) -> None:
         """Move the pending run if the clock is new or the schedule has changed."""
         if clock.checked > ctx.now + DAY_S:  # the system clock was far ahead, and `due` with it
-            clock.form, clock.checked, clock.last_run = "", 0.0, 0.0
-        schedule, since = self._schedule, clock.checked or ctx.now
+            clock.form = ""
+            clock.checked = 0.0
+            clock.last_run = 0.0
+        schedule = self._schedule
+        since = clock.checked or ctx.now
         clock.checked = ctx.now
         if clock.form == self._schedule_key:
             return
@@ -106,8 +117,9 @@ class Recurring(Part):
         else:
             due = schedule.next(since)
             if local_date(schedule, due) == local_date(schedule, clock.last_run):
-                due = schedule.next(due)
-        clock.form, clock.due = self._schedule_key, due
+                due = schedule.next(due)  # the job has already run on that day
+        clock.form = self._schedule_key
+        clock.due = due
 
     def _set_timers(self, ctx: Context, clock: _Clock) -> None:
         clock.timer_level = int(ctx.level)

@@ -115,8 +115,10 @@ class RoomList(Part):
         if room in me.numbers:
             me.chars -= self._size(room, me.shown[room])
         else:
-            me.numbers[room] = me.last = me.last + 1
-        me.values[room], me.shown[room] = str(about.get(self._by, "")), about
+            me.last += 1
+            me.numbers[room] = me.last
+        me.values[room] = str(about.get(self._by, ""))
+        me.shown[room] = about
         me.chars += self._size(room, about)
         self._trim(me)
 
@@ -125,11 +127,14 @@ class RoomList(Part):
         self._reindex(me)
         if abs(ctx.now - me.probed_at) >= PROBE_INTERVAL_S and me.numbers:
             self._probe_next_rooms(ctx, me)
-        numbers, values = me.numbers, me.values
+        numbers = me.numbers
+        values = me.values
         page: list[str] = []
         next_page = 0
         for room, number in reversed(numbers.items()):
-            if (after and number >= after) or only not in (None, values[room]):
+            if after and number >= after:
+                continue  # it is on an earlier page
+            if only is not None and values[room] != only:
                 continue
             if len(page) == count:
                 next_page = numbers[page[-1]]

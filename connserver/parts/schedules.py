@@ -39,8 +39,7 @@ class Schedule(Struct, frozen=True):
 
     def __post_init__(self) -> None:
         match = _PATTERN.fullmatch(self.when)
-        day = match[1] if match else None
-        if match is None or not (day is None or day in DAYS or (day.isdecimal() and 1 <= int(day) <= 28)):
+        if match is None or not _is_valid_day(match[1]):
             raise ValueError(f"schedule {self.when!r}: write '08:00', 'monday 08:00' or '1 08:00'")
         try:
             ZoneInfo(self.zone)
@@ -61,10 +60,20 @@ class Schedule(Struct, frozen=True):
         return _occurrences_near(self, local_date(self, now))
 
 
+def _is_valid_day(day: str | None) -> bool:
+    if day is None or day in DAYS:
+        return True
+    return day.isdecimal() and 1 <= int(day) <= 28
+
+
 def period_s(schedule: Schedule) -> float:
     """Return the length of a day, a week or the shortest month, ignoring daylight saving time."""
     day = _parse(schedule)[0]
-    return DAY_S * (1 if day is None else 7 if day in DAYS else 28)
+    if day is None:
+        return DAY_S
+    if day in DAYS:
+        return 7 * DAY_S
+    return 28 * DAY_S
 
 
 def local_date(schedule: Schedule, at: float) -> date:

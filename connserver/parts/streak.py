@@ -48,22 +48,29 @@ class Streak(Part):
         """
         ctx.refuse_borrowed(me, "Streak.claim")
         stored = ctx.objects.where(self._Claims, player=me.named)
-        schedule, period = self._schedule, self._schedule.last(ctx.now)
+        schedule = self._schedule
+        period = self._schedule.last(ctx.now)
         if not stored:
             until = schedule.next(period)
             ctx.objects.create(self._Claims, near=me, player=me.named, last=period, until=until, count=1)
             return 1
         claims = stored[0]
-        start, end = claims.last, self._end_of_claimed_period(claims)
-        claimed = schedule.last((start + end) / 2)  # if the schedule has changed, the most similar period
+        start = claims.last
+        end = self._end_of_claimed_period(claims)
+        # If the schedule has changed since the claim, it counts for the new period that contains its middle.
+        claimed_period = schedule.last((start + end) / 2)
+        is_claimed = ctx.now < end or period <= claimed_period
         is_misdated = start > schedule.next(ctx.now)  # the system clock was far ahead
-        if (ctx.now < end or period <= claimed) and not is_misdated:
+        if is_claimed and not is_misdated:
             return 0
-        has_changed = (start, end) != (claimed, schedule.next(claimed))
-        was_in_time = has_changed and ctx.now < end + (end - start)  # by the old schedule
-        is_consecutive = claimed == schedule.last(period - 1) or was_in_time
+        previous_period = schedule.last(period - 1)
+        is_consecutive = claimed_period == previous_period
+        has_schedule_changed = start != claimed_period or end != schedule.next(claimed_period)
+        if has_schedule_changed and ctx.now < end + (end - start):
+            is_consecutive = True  # by the old schedule, the player is in time
         claims.count = claims.count + 1 if is_consecutive else 1
-        claims.last, claims.until = period, schedule.next(period)
+        claims.last = period
+        claims.until = schedule.next(period)
         return claims.count
 
     def _end_of_claimed_period(self, claims: _Claims) -> float:

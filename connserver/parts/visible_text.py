@@ -58,7 +58,8 @@ def visible_text(text: str) -> str:
     text = _SPACES.sub(" ", text)
     if not text.isascii():
         text = normalize("NFC", _limit_marks(_drop_hidden(text)))
-    return text.strip() if any(category(char)[0] not in "MZ" for char in _INVISIBLE.sub("", text)) else ""
+    has_only_marks_and_spaces = all(category(char)[0] in "MZ" for char in _INVISIBLE.sub("", text))
+    return "" if has_only_marks_and_spaces else text.strip()
 
 
 def is_invisible(char: str) -> bool:
@@ -71,7 +72,8 @@ def _drop_hidden(text: str) -> str:
     meaningful = {index for match in _MEANINGFUL.finditer(text) for index in range(*match.span())}
 
     def replace(match: re.Match[str]) -> str:
-        char, index = match[0], match.start()
+        char = match[0]
+        index = match.start()
         if char in _DIRECTION_MARKS:
             # These place punctuation in mixed text. Inside a word they would only split it.
             before, after = text[index - 1 : index], text[index + 1 : index + 2]

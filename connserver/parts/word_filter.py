@@ -53,7 +53,10 @@ _MIN_STRETCH: Final = 3
 
 @dataclass(slots=True)
 class _Letter:
-    """A letter of the text, at `start:end`. `gap`: what separates it from the one before, if anything."""
+    """A letter of the text, at `start:end`.
+
+    `gap` separates it from the letter before: " " for spaces and apostrophes, "." for other signs, or "".
+    """
 
     base: str
     start: int
@@ -110,7 +113,8 @@ class WordFilter:
     def __init__(self, words: Iterable[str]) -> None:
         if isinstance(words, str):
             raise ValueError(f"blocked words must be a list of strings, such as [{words!r}]")
-        self._at_word_start, self._anywhere = _Node(), _Node()
+        self._at_word_start = _Node()
+        self._anywhere = _Node()
         for word in words:
             self._add(word.strip())
 
@@ -134,7 +138,8 @@ class WordFilter:
 
     def mask(self, text: str) -> str:
         """Return the text with each blocked word replaced by `****`."""
-        chunks, position = [], 0
+        chunks = []
+        position = 0
         for start, end in sorted(self._find(text)):
             if start >= position:
                 chunks += [text[position:start], MASK]
@@ -147,7 +152,9 @@ class WordFilter:
             return
         # "!" is a letter in "sh!t" and a separator in "s!h!i!t". Deciding that for each symbol would branch.
         has_symbols = any(char in _SUBSTITUTES and not char.isalnum() for char in text)
-        for symbols_are_letters in (False, True) if has_symbols else (False,):
+        for symbols_are_letters in (False, True):
+            if symbols_are_letters and not has_symbols:
+                break
             letters = _split(text, symbols_are_letters=symbols_are_letters)
             word_starts, word_ends = _word_edges(letters)
             for first, letter in enumerate(letters):
@@ -159,9 +166,12 @@ class WordFilter:
 
 def _follow(root: _Node, letters: list[_Letter], first: int) -> Iterator[int]:
     """Yield the index of the last letter of each blocked word that begins at `first`."""
+    # The nodes that the letters so far can lead to. A key also says whether any of them was read literally.
     states = {(id(root), False): root}
     for index in range(first, len(letters)):
-        letter, previous, states = letters[index], states, {}
+        letter = letters[index]
+        previous = states
+        states = {}
         for (_, has_literal), parent in previous.items():
             for reading, is_literal in letter.readings.items():
                 node = parent
@@ -179,10 +189,9 @@ def _follow(root: _Node, letters: list[_Letter], first: int) -> Iterator[int]:
         endings = [
             ending for (_, has_literal), node in states.items() if has_literal for ending in node.endings
         ]
-        if any(
-            (ends_word or ending.is_open) and _is_one_word(letters[first : index + 1], ending, ends_word)
-            for ending in endings
-        ):
+        if not ends_word:
+            endings = [ending for ending in endings if ending.is_open]
+        if any(_is_one_word(letters[first : index + 1], ending, ends_word) for ending in endings):
             yield index
 
 
@@ -193,12 +202,19 @@ def _is_one_word(letters: list[_Letter], entry: _Ending, ends_word: bool) -> boo
     """
     gaps = [letter.gap for letter in letters[1:] if letter.gap]
     is_whole = letters[0].begins_word and ends_word
-    if gaps.count(" ") <= entry.spaces and (is_whole or len(gaps) <= entry.gaps):
+    has_extra_spaces = gaps.count(" ") > entry.spaces
+    is_split_by_punctuation = not is_whole and len(gaps) > entry.gaps
+    if not has_extra_spaces and not is_split_by_punctuation:
         return True
     piece_starts = [0, *(index for index, letter in enumerate(letters) if index and letter.gap), len(letters)]
     lengths = [end - start for start, end in pairwise(piece_starts)]
     # The end of one word and the start of another are not spaced letters.
-    return lengths[0 if letters[0].begins_word else 1 : None if ends_word else -1].count(1) >= 2
+    if not letters[0].begins_word:
+        lengths = lengths[1:]
+    if not ends_word:
+        lengths = lengths[:-1]
+    single_letters = lengths.count(1)
+    return single_letters >= 2
 
 
 def _word_edges(letters: list[_Letter]) -> tuple[list[int], list[int]]:
@@ -260,7 +276,8 @@ def _merge_repeats(letters: list[_Letter]) -> Iterator[_Letter]:
     for letter in [*letters, _Letter("", 0, 0, " ")]:
         if run and (letter.gap or letter.base != run[0].base):
             if len(run) >= _MIN_STRETCH:
-                run[0].repeats, run[0].end = len(run), run[-1].end
+                run[0].repeats = len(run)
+                run[0].end = run[-1].end
                 del run[1:]
             yield from run
             run = []

@@ -168,16 +168,23 @@ class RankedMatch(RoomObject):
 
     def _take_seat(self, ctx: Context, user: Ref[Object], seat: Seat, players: int, queue: str) -> bool:
         member = ctx.room().member(user)
-        key = member.key if member else {left: key for key, left in self.ranked_leavers.items()}.get(user)
+        if member is not None:
+            key: str | None = member.key
+        else:  # a player who has already left still gets the seat, so that the forfeit is rated
+            keys_of_leavers = {leaver: key for key, leaver in self.ranked_leavers.items()}
+            key = keys_of_leavers.get(user)
         if key is None or self.phase != "starting":
             return False
-        self.queue, self.teams[key], self.ranked_seats[key] = queue, seat["team"], seat
+        self.queue = queue
+        self.teams[key] = seat["team"]
+        self.ranked_seats[key] = seat
         if member is not None:
             self.ranked_unsettled[key] = _board_profile(member)
         self._rate_early_leavers(ctx)
-        if len(self.ranked_seats) == players and self.ranked_leavers:
+        is_complete = len(self.ranked_seats) == players
+        if is_complete and self.ranked_leavers:
             self._close_match(ctx, requeue=True)
-        elif len(self.ranked_seats) == players:
+        elif is_complete:
             # Players arrive in an order that depends on their partitions, and games take turns in this one.
             self.teams = dict(
                 sorted(self.teams.items(), key=lambda item: (item[1], digest(self.named, item[0])))
@@ -191,18 +198,24 @@ class RankedMatch(RoomObject):
     def _rate_early_leavers(self, ctx: Context) -> None:
         """Rate each as the loser of a duel with an equal, because the other seats may never be taken."""
         for key in self.ranked_leavers:
-            if key in self.ranked_unsettled and (seat := self.ranked_seats.get(key)):
-                _, (loss,) = self.RULES.model.rate([[(seat["mu"], seat["sigma"])]] * 2, [1, 2])
-                self._settle_seat(ctx, key, "forfeit", self.RULES.teams, *loss)
+            seat = self.ranked_seats.get(key)
+            if seat is None or key not in self.ranked_unsettled:
+                continue
+            team = [(seat["mu"], seat["sigma"])]
+            _, losers = self.RULES.model.rate([team, team], [1, 2])
+            change, sigma = losers[0]
+            self._settle_seat(ctx, key, "forfeit", self.RULES.teams, change, sigma)
 
     def _begin_match(self, ctx: Context) -> bool:
         """Return whether to skip the game's `on_start`, because it is late and the match was aborted."""
         if self.phase == "starting":
-            self.phase, self.places = "playing", [0] * len(self._lineup())
+            self.phase = "playing"
+            self.places = [0] * len(self._lineup())
             for key in self.ranked_seats:
                 self._call_record(ctx, key, self.RULES.begin)
             ctx.timer("ranked").cancel()
-            if self.ranked_seats.keys() - {member.key for member in ctx.room().members() if member.online}:
+            online = {member.key for member in ctx.room().members() if member.online}
+            if self.ranked_seats.keys() - online:
                 self._check_attendance_soon(ctx)
         return not self.places
 
@@ -211,10 +224,8 @@ class RankedMatch(RoomObject):
     def _note_leave(self, ctx: Context, member: Member) -> bool:
         """Return whether to skip the game's `on_leave`, which could close the room without a rating."""
         if self.phase == "starting" and member.online and member.key not in self.ranked_leavers:
-            self.ranked_leavers[member.key], self.ranked_unsettled[member.key] = (
-                member.user,
-                _board_profile(member),
-            )
+            self.ranked_leavers[member.key] = member.user
+            self.ranked_unsettled[member.key] = _board_profile(member)
             ctx.call(self, self._rate_early_leavers, missing_ok=True)
         self._check_attendance_soon(ctx)
         return not self.places
@@ -262,25 +273,33 @@ class RankedMatch(RoomObject):
         self._rate_placed(ctx)  # first, because an eliminated player may leave
         self._excuse_outage(ctx)
         members = {member.key: member for member in ctx.room().members()}
-        absent: dict[int, list[str]] = {}
+        absent: dict[int, list[str]] = {}  # the member keys of those who forfeit now, by team
         for key in list(self.ranked_unsettled):
             member = members.get(key)
             if member is not None and member.online:
                 self.away.pop(key, None)
                 self.ranked_unsettled[key] = _board_profile(member)
-            elif member is not None and key not in self.away:
+                continue
+            if member is not None and key not in self.away:
                 self.away[key] = ctx.now + self.RULES.away_s
+                continue
             # A disconnected player keeps the deadline when the session expires, as it can in an outage.
-            elif key not in self.away or (ctx.now >= self.away[key] and key not in self.ranked_excused):
+            has_left = key not in self.away
+            is_overdue = ctx.now >= self.away.get(key, inf) and key not in self.ranked_excused
+            if has_left or is_overdue:
                 absent.setdefault(self.ranked_seats[key]["team"], []).append(key)
             else:  # the clock may have been set back during an upgrade, when empty rooms do not pause
                 self.away[key] = min(self.away[key], ctx.now + self.RULES.away_s)
-        last = self.places.count(0)
-        for teams in [list(absent)] if len(absent) > MAX_SEPARATE_FORFEITS else [[team] for team in absent]:
+        last_free_place = self.places.count(0)
+        rated_together = [[team] for team in absent]
+        if len(absent) > MAX_SEPARATE_FORFEITS:
+            rated_together = [list(absent)]
+        for teams in rated_together:
             keys = [key for team in teams for key in absent[team]]
-            self._rate_players(ctx, keys, self._places_with(teams, last), "forfeit")
+            self._rate_players(ctx, keys, self._places_with(teams, last_free_place), "forfeit")
             self.ranked_forfeits += keys
-        self.places = self._places_with(absent.keys() - self._remaining_teams(), last)
+        emptied_teams = absent.keys() - self._remaining_teams()
+        self.places = self._places_with(emptied_teams, last_free_place)
         for key in self.ranked_forfeits:
             if key in members:
                 ctx.room().leave(members[key].user)
@@ -291,8 +310,10 @@ class RankedMatch(RoomObject):
         return [place if team in teams else former for team, former in enumerate(self.places)]
 
     def _rate_remaining(self, ctx: Context, scores: Sequence[float]) -> None:
+        # Eliminated teams rank below the others whatever their scores, and keep the places that they have.
         places = places_of([-inf if self.places[team] else score for team, score in enumerate(scores)])
-        self.phase, self.places = "over", [self.places[team] or place for team, place in enumerate(places)]
+        self.phase = "over"
+        self.places = [self.places[team] or place for team, place in enumerate(places)]
         self._rate_placed(ctx)
         if type(self).end_match is not RankedMatch.end_match:
             self._request_end(ctx)
@@ -323,10 +344,12 @@ class RankedMatch(RoomObject):
 
     def _rate_players(self, ctx: Context, keys: list[str], places: list[int], outcome: str) -> None:
         """Teams that are still playing have the place 0, so they count as better."""
-        lineup, changes = self._lineup(), self.RULES.model.rate(self._skills(), places)
+        lineup = self._lineup()
+        changes = self.RULES.model.rate(self._skills(), places)
         for key in keys:
             team = self.ranked_seats[key]["team"]
-            self._settle_seat(ctx, key, outcome, places[team], *changes[team][lineup[team].index(key)])
+            change, sigma = changes[team][lineup[team].index(key)]
+            self._settle_seat(ctx, key, outcome, places[team], change, sigma)
 
     def _settle_seat(
         self, ctx: Context, key: str, outcome: str, place: int, change: float, sigma: float
@@ -344,7 +367,8 @@ class RankedMatch(RoomObject):
         for key in self.ranked_seats:
             if key in self.ranked_unsettled:
                 self._call_record(ctx, key, self.RULES.settle, outcome="aborted", requeue=requeue)
-        self.phase, self.ranked_unsettled = "over", {}
+        self.phase = "over"
+        self.ranked_unsettled = {}
 
     def _call_record(self, ctx: Context, key: str, handler: Callable[..., None], **arguments: Any) -> None:
         seat = self.ranked_seats[key]

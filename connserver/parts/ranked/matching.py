@@ -72,7 +72,9 @@ class Pool:
         """Yield matches, and remove their parties from the pool."""
         matched: set[int] = set()
         for anchor in self._anchors:
-            if anchor.ticket not in matched and (teams := self._match(anchor)):
+            if anchor.ticket in matched:
+                continue
+            if teams := self._match(anchor):
                 for party in (party for team in teams for party in team):
                     matched.add(party.ticket)
                     self._by_size[party.size].remove(party)
@@ -84,6 +86,7 @@ class Pool:
         return [party for size, parties in self._by_size.items() for party in parties[-self._usable(size) :]]
 
     def _usable(self, size: int) -> int:
+        """Return how many parties of this size fit into one match."""
         return self._teams * (self._team_size // size)
 
     def _match(self, anchor: Party) -> list[Team]:
@@ -130,7 +133,8 @@ class Pool:
         nearby: list[Party] = []
         counts = [0] * (self._team_size + 1)
         for size, parties in self._by_size.items():
-            middle, usable = bisect_left(parties, anchor), self._usable(size)
+            middle = bisect_left(parties, anchor)
+            usable = self._usable(size)
             low = max(middle - usable, bisect_left(parties, (anchor.rating - anchor.window,)))
             high = min(middle + usable, bisect_left(parties, (anchor.rating + anchor.window, inf)))
             nearby += parties[low:high]
@@ -138,7 +142,9 @@ class Pool:
         if not _pack(tuple(counts), anchor.size, self._teams):
             return []
         teams = self._fill(anchor, _by_distance(anchor, nearby))
-        return teams if teams or not self._conflicts else self._match_around_conflicts(anchor)
+        if not teams and self._conflicts:
+            return self._match_around_conflicts(anchor)
+        return teams
 
     def _match_around_conflicts(self, anchor: Party) -> list[Team]:
         """Try the whole window: the nearest parties first, and then those that exclude the fewest others."""
@@ -165,7 +171,10 @@ class Pool:
             excluded.update(self._conflicts.get(party.ticket, ()))
             nearest[party.size].append(party)
             free_seats -= party.size
-            if free_seats <= 0 and (shapes := _pack(tuple(map(len, nearest)), anchor.size, self._teams)):
+            if free_seats > 0:
+                continue
+            # Enough players need not fit: three pairs cannot form two teams of three.
+            if shapes := _pack(tuple(map(len, nearest)), anchor.size, self._teams):
                 return [[nearest[size].pop(0) for size in shape] for shape in shapes]
         return []
 
@@ -187,13 +196,16 @@ def _pack(counts: tuple[int, ...], anchor_size: int, teams: int) -> tuple[Shape,
 
     This is bin packing. The greedy choice finds every solution for teams of up to five.
     """
-    team_size, unused = len(counts) - 1, list(counts)
+    team_size = len(counts) - 1
+    unused = list(counts)
     if sum(size * count for size, count in enumerate(counts)) < teams * team_size:
         return ()
     packed: list[Shape] = []
     for _ in range(teams):
         for shape in _shapes(team_size):
-            if (packed or anchor_size in shape) and all(unused[size] >= shape[size] for size in shape):
+            if not packed and anchor_size not in shape:
+                continue  # the first team is the anchor's
+            if all(unused[size] >= shape[size] for size in shape):
                 packed.append(tuple(shape.elements()))
                 unused = [count - shape[size] for size, count in enumerate(unused)]
                 break
@@ -207,8 +219,10 @@ def _shapes(team_size: int) -> list[Counter[int]]:
     """Return all ways to fill a team. Solo players fit any gap, so the ways that need fewest come first."""
 
     def split(seats: int, largest: int) -> list[Shape]:
+        if not seats:
+            return [()]
         sizes = range(min(seats, largest), 0, -1)
-        return [(size, *rest) for size in sizes for rest in split(seats - size, size)] if seats else [()]
+        return [(size, *rest) for size in sizes for rest in split(seats - size, size)]
 
     return sorted(map(Counter, split(team_size, team_size)), key=lambda shape: shape[1])
 
@@ -217,19 +231,29 @@ def _balance(teams: list[Team]) -> list[Team]:
     """Swap parties between strong and weak teams. The result is optimal for two teams of up to five."""
     for _ in range(BALANCING_ROUNDS):
         ordered = sorted(teams, key=_strength)
-        if not sum(_swap(ordered[index], ordered[-1 - index]) for index in range(len(teams) // 2)):
+        has_improved = False
+        for index in range(len(teams) // 2):
+            if _swap(ordered[index], ordered[-1 - index]):
+                has_improved = True
+        if not has_improved:
             break
     return teams
 
 
 def _swap(weak: Team, strong: Team) -> bool:
     """Make the exchange that narrows the gap between two teams most. Return whether there was one."""
-    gap, offers = _strength(strong) - _strength(weak), _subsets(strong)
-    best_gap, best = gap - 1e-6, None  # rounding errors are no improvement
+    gap = _strength(strong) - _strength(weak)
+    offers = _subsets(strong)
+    best_gap = gap - 1e-6  # rounding errors are no improvement
+    best = None
     for size, strength, given in _subsets(weak):
         for other_size, other_strength, taken in offers:
-            if size == other_size and (new_gap := abs(gap - 2 * (other_strength - strength))) < best_gap:
-                best_gap, best = new_gap, (given, taken)
+            if size != other_size:
+                continue
+            new_gap = abs(gap - 2 * (other_strength - strength))
+            if new_gap < best_gap:
+                best_gap = new_gap
+                best = (given, taken)
     if best is not None:
         given, taken = best
         weak[:] = [party for party in (*weak, *taken) if party not in given]

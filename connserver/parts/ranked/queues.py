@@ -108,9 +108,10 @@ class Queues(Part):
         if not me.woke_at:
             me.timer_level = int(ctx.level)  # a new queue, whose players have lost no timers
         tickets = ctx.objects.where(self.Ticket, key=key)
-        ticket = (
-            tickets[0] if tickets else ctx.objects.create(self.Ticket, key=key, queue=me.named, size=size)
-        )
+        if tickets:
+            ticket = tickets[0]
+        else:
+            ticket = ctx.objects.create(self.Ticket, key=key, queue=me.named, size=size)
         ticket.entrants.append(entrant)
         ticket.since = _clock(ctx, me) if since is None else since
         self._update(ctx, me, ticket)
@@ -132,9 +133,11 @@ class Queues(Part):
                 return
             ticket.reported_at[search] = sent_at
             for entrant in ticket.entrants:
-                if entrant["search"] == search and avoided is not None:
+                if entrant["search"] != search:
+                    continue
+                if avoided is not None:
                     entrant["avoided"] = avoided
-                if entrant["search"] == search and entrant["online"] != online:
+                if entrant["online"] != online:
                     entrant["online"] = online
                     self._update(ctx, me, ticket)
 
@@ -150,7 +153,8 @@ class Queues(Part):
 
     def _update(self, ctx: Context, queue: Queue, ticket: Ticket) -> None:
         if sum(entrant["online"] for entrant in ticket.entrants) < ticket.size:
-            ticket.rating, ticket.expires = None, _clock(ctx, queue) + READY_TIMEOUT_S
+            ticket.rating = None
+            ticket.expires = _clock(ctx, queue) + READY_TIMEOUT_S
             queue.has_paused = True
         else:
             ticket.rating = fmean(_match_values(ticket))
@@ -166,7 +170,9 @@ class Queues(Part):
     # --- sweeps ---
 
     def _schedule(self, ctx: Context, queue: Queue) -> None:
-        queue.clock, queue.woke_at, queue.is_sweeping = _clock(ctx, queue), ctx.now, True
+        queue.clock = _clock(ctx, queue)
+        queue.woke_at = ctx.now
+        queue.is_sweeping = True
         ctx.timer("sweep").set(self._wake, after_s=SWEEP_INTERVAL_S, after=None, carried=[])
 
     @part.internal("repair-queue")

@@ -105,7 +105,8 @@ class Ranked(Part):
         max_blocks: int = 20,
         rematches: int = 0,
     ) -> None:
-        names, max_window = as_names(queues), inf if max_window is None else max_window
+        names = as_names(queues)
+        max_window = inf if max_window is None else max_window
         if not (type(team_size) is int and 1 <= team_size <= MAX_TEAM_SIZE):
             raise ValueError(
                 f"ranked {name}: `team_size` must be from 1 to {MAX_TEAM_SIZE}, not {team_size!r}"
@@ -150,13 +151,15 @@ class Ranked(Part):
             respects_blocks=blocks is not None,
         )
         self._match_by = match_by
-        self._block_lists, self._max_blocks = blocks, max_blocks
+        self._block_lists = blocks
+        self._max_blocks = max_blocks
         self._queues = Queues(
             plugin, name, options, self._announce_match, self._announce_drop, self._drain_refusal
         )
         self._board = board or Ranking(plugin, name, keep="latest")
         self._min_matches = min_matches
-        self._room_kind, self._room_class = "", RankedMatch
+        self._room_kind = ""
+        self._room_class = RankedMatch
         self._party_classes: tuple[type[RoomObject], ...] = ()
         super().__init__(plugin, name)
         rematch_rules = RematchRules(rematches, options, self._record, self._announce_match, self._settle)
@@ -196,7 +199,9 @@ class Ranked(Part):
             for attribute in client_methods(cls):
                 run_before(cls, attribute, RankedMatch._require_start)
             register(cls)
-            self._room_kind, self._room_class, cls.RULES = name, cls, self._rules
+            self._room_kind = name
+            self._room_class = cls
+            cls.RULES = self._rules
             for hook, before in MATCH_HOOKS.items():
                 run_before(cls, hook, before)
             return cls
@@ -226,7 +231,8 @@ class Ranked(Part):
 
     @part.guard("one-search", "ranked")
     def _refuse_second_search(self, ctx: Context, me: Object) -> None:
-        if (record := self._record(ctx, me.named)) and record.search:
+        record = self._record(ctx, me.named)
+        if record and record.search:
             raise Refused("matched" if record.room else "searching", f"you are {record.state} in {self.name}")
 
     @part.method("search", rate_hz=2)
@@ -240,9 +246,13 @@ class Ranked(Part):
         if refusal := self._drain_refusal(ctx):
             raise refusal
         ctx.check("ranked", me, name=self.name, queue=queue)
-        record = self._record(ctx, me.named) or ctx.objects.create(self._Record, near=me, player=me.named)
+        record = self._record(ctx, me.named)
+        if record is None:
+            record = ctx.objects.create(self._Record, near=me, player=me.named)
         self._offers.decline(ctx, record)
-        record.queue, record.may_requeue, record.rematches = queue, not party, 0
+        record.queue = queue
+        record.may_requeue = not party
+        record.rematches = 0
         record.match_value = self._match_value(ctx, me)
         begin_search(ctx, record)
         if not party:
@@ -284,7 +294,8 @@ class Ranked(Part):
             if record is None or record.offer is None:
                 raise Refused("no_rematch", "no rematch is on offer; search for a new match")
             ctx.check("ranked", me, name=self.name, queue=record.offer_queue)
-            record.queue, record.may_requeue = record.offer_queue, False
+            record.queue = record.offer_queue
+            record.may_requeue = False
             record.rematches += 1
             begin_search(ctx, record)
             self._offers.report(ctx, record, self._entrant(ctx, record))
@@ -297,16 +308,15 @@ class Ranked(Part):
             entrant["match_value"] = record.match_value
         if self._block_lists is not None:
             avoided = self._block_lists._newest_pseudonyms(ctx, record.player, self._max_blocks)
-            entrant["player"], entrant["avoided"] = (
-                player_id(record.player),
-                " ".join(map(str.strip, avoided)),
-            )
+            entrant["player"] = player_id(record.player)
+            entrant["avoided"] = " ".join(map(str.strip, avoided))
         return entrant
 
     def _enqueue(
         self, ctx: Context, record: _Record, key: str, size: int, since: float | None = None
     ) -> None:
-        record.ticket, entrant = key, self._entrant(ctx, record)
+        record.ticket = key
+        entrant = self._entrant(ctx, record)
         queue = ctx.objects.named(self._queues.Queue, record.queue)
         ctx.call(queue, self._queues.enqueue, key=key, size=size, entrant=entrant, since=since)
         self._tell(ctx, record)
@@ -314,14 +324,19 @@ class Ranked(Part):
     @part.method("cancel")
     def _cancel(self, ctx: Context, me: Object) -> Reply[None] | None:
         record = self._record(ctx, me.named)
-        if record and record.room:
+        if record is None:
+            return None
+        if record.room:
             raise _already_matched()
-        return self._withdraw(ctx, record, "cancelled", then=self._on_cancelled) if record else None
+        return self._withdraw(ctx, record, "cancelled", then=self._on_cancelled)
 
     @part.internal("cancelled")
     def _on_cancelled(self, ctx: Context, me: Object, result: Result, search: str) -> Result:
+        if not result.ok:
+            return result
         # If the queue had already matched the ticket, that message has arrived before this result.
-        if result.ok and (record := self._record(ctx, me.named)) and record.search == search:
+        record = self._record(ctx, me.named)
+        if record and record.search == search:
             if record.room:
                 raise _already_matched()
             self._settle(ctx, record, search, "cancelled")  # a recovery or an operator has deleted the ticket
@@ -340,7 +355,8 @@ class Ranked(Part):
 
     @part.hook("presence", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
     def _report_presence(self, ctx: Context, me: Object) -> None:
-        if (record := self._record(ctx, me.named)) and record.state == "searching":
+        record = self._record(ctx, me.named)
+        if record and record.state == "searching":
             entrant = self._entrant(ctx, record)
             self._offers.report(ctx, record, entrant)
             if record.ticket:
@@ -358,7 +374,8 @@ class Ranked(Part):
 
     @part.hook("rejoin", "on_join")
     def _rejoin(self, ctx: Context, me: Object) -> None:
-        if (record := self._record(ctx, me.named)) and record.search:
+        record = self._record(ctx, me.named)
+        if record and record.search:
             if record.room:
                 ctx.room(record.room).join(me)
                 # The timer keeps its date if the clock is set back.
@@ -384,7 +401,8 @@ class Ranked(Part):
 
     @part.internal("party-asked")
     def _on_party_asked(self, ctx: Context, me: Object, result: Result, search: str) -> Result | None:
-        if (record := self._record(ctx, me.named)) and record.search == search:  # or else it was cancelled
+        record = self._record(ctx, me.named)
+        if record and record.search == search:  # or else it was cancelled
             if result.ok:
                 self._enqueue(ctx, record, result["key"], result["size"])
             else:
@@ -406,7 +424,10 @@ class Ranked(Part):
     ) -> None:
         """End a party's search, unless the news is late and the ticket is already for these `users`."""
         record = self._record(ctx, me.named)
-        if record and record.party == party and record.ticket != digest(party, *(users or ()), record.queue):
+        if record is None or record.party != party:
+            return
+        current_ticket = digest(party, *(users or ()), record.queue)
+        if record.ticket != current_ticket:
             self._withdraw(ctx, record, "party_changed")
 
     # --- from the queue to the room ---
@@ -427,7 +448,11 @@ class Ranked(Part):
     ) -> None:
         user = ctx.objects.user(me.player)
         if me.search == search and ctx.online(user):
-            me.state, me.ticket, me.offer, me.room, me.since = "matched", "", None, room, since
+            me.state = "matched"
+            me.ticket = ""
+            me.offer = None
+            me.room = room
+            me.since = since
             # One argument with an unusual name, because `on_join` also receives those that it declares.
             ctx.room(room).join(user, then=self._on_joined, ranked_seat=(search, team, players))
         else:
@@ -460,7 +485,9 @@ class Ranked(Part):
 
     @part.internal("seat-checked")
     def _on_seat_checked(self, ctx: Context, me: _Record, result: Result, search: str) -> None:
-        if result.error == "not_found" or (result.ok and not result["result"]):
+        has_room_ended = result.error == "not_found"
+        has_no_seat = result.ok and not result["result"]
+        if has_room_ended or has_no_seat:
             if me.search == search:
                 me.abandoned = [*me.abandoned, search][-MAX_ABANDONED:]
             self._settle(ctx, me, search, "aborted")
@@ -483,7 +510,9 @@ class Ranked(Part):
         rated: Rated | None = None,
         requeue: bool = False,
     ) -> None:
+        """End a search or its match. With `requeue`, a solo player waits again and keeps the waiting time."""
         if me.search != search:
+            # The rating was parked, and a probe has meanwhile found that the room is gone.
             if rated is not None and search in me.abandoned:
                 me.abandoned.remove(search)
                 self._apply_rating(ctx, me, {**rated, "sigma": min(me.sigma, rated["sigma"])})
@@ -497,7 +526,12 @@ class Ranked(Part):
             begin_search(ctx, me)
             self._enqueue(ctx, me, me.search, 1, me.since)
             return
-        me.state, me.search, me.queue, me.party, me.ticket, me.room = "idle", "", "", None, "", ""
+        me.state = "idle"
+        me.search = ""
+        me.queue = ""
+        me.party = None
+        me.ticket = ""
+        me.room = ""
         me.match_value = None
         if rated is None:
             self._tell(ctx, me, outcome=outcome)
@@ -507,7 +541,9 @@ class Ranked(Part):
         self._tell(ctx, me, outcome=outcome, place=rated["place"], change=round(me.mu) - former)
 
     def _apply_rating(self, ctx: Context, me: _Record, rated: Rated) -> None:
-        me.mu, me.sigma, me.matches = me.mu + rated["change"], rated["sigma"], me.matches + 1
+        me.mu += rated["change"]
+        me.sigma = rated["sigma"]
+        me.matches += 1
         if me.matches >= self._min_matches:
             self._board.submit(ctx, me.player, round(me.mu), profile=rated["profile"])
 
@@ -545,8 +581,9 @@ class Ranked(Part):
         return ctx.call(queue, handler, key=record.ticket, search=record.search, **arguments)
 
     def _call_room(self, ctx: Context, record: _Record, method: str, **arguments: Any) -> None:
+        room = self._room_object(ctx, record.room)
         # By name, because the function itself would select the first room kind that inherits it.
-        room, handler = self._room_object(ctx, record.room), f"{self.plugin.name}.{self._room_kind}.{method}"
+        handler = f"{self.plugin.name}.{self._room_kind}.{method}"
         ctx.call(room, handler, then=self._on_seat_checked, search=record.search, **arguments)
 
     def _room_object(self, ctx: Context, room: str) -> Ref[Object]:

@@ -91,7 +91,9 @@ def player_id(name: str) -> str:
 
 def begin_search(ctx: Context, record: Record) -> None:
     """Give the record a new search ID. It does not come from `ctx.random`, which a game can seed."""
-    record.state, record.room, record.searches = "searching", "", record.searches + 1
+    record.state = "searching"
+    record.room = ""
+    record.searches += 1
     record.search = digest(record.ref, str(record.searches), str(ctx.now))  # a recovery can rewind the count
 
 

@@ -98,7 +98,8 @@ class Rematches(Part):
 
     def _start(self, ctx: Context, offer: Offer) -> None:
         pairings = [Pairing(offer.accepted[record], each["team"]) for record, each in offer.invitees.items()]
-        options, teams = self._rules.options, len({pairing.team for pairing in pairings})
+        options = self._rules.options
+        teams = len({pairing.team for pairing in pairings})
         has_same_shape = teams == options.teams and len(pairings) == teams * options.team_size
         if has_same_shape and offer.queue in options.names:
             self._rules.on_match(ctx, pairings)
@@ -148,42 +149,44 @@ class Rematches(Part):
     @part.internal("offered")
     def _on_offered(self, ctx: Context, me: Object, offer: Ref[Object], queue: str, played: str) -> None:
         record = self._rules.find_record(ctx, me.named)
-        # The search is still `played` if this call has overtaken the rating, which accepting then waits for.
-        if (
-            record
-            and record.search in ("", played)
-            and not record.offer
-            and record.rematches < self._rules.limit
-        ):
-            record.offer, record.offer_queue = offer, queue
-            self._tell(ctx, me.ref, "offered")
-        else:
+        if record is None or not self._can_be_offered(record, played):
             ctx.call(offer, self._close, missing_ok=True, outcome="declined")
+            return
+        record.offer = offer
+        record.offer_queue = queue
+        self._tell(ctx, me.ref, "offered")
+
+    def _can_be_offered(self, record: Record, played: str) -> bool:
+        # The search is still `played` if the offer has overtaken the rating, which accepting then waits for.
+        has_new_search = record.search not in ("", played)
+        if has_new_search or record.offer:
+            return False
+        return record.rematches < self._rules.limit
 
     @part.internal("offer-reached")
     def _on_reached(self, ctx: Context, me: Object, result: Result, search: str) -> None:
         record = self._rules.find_record(ctx, me.named)
-        if (
-            not result.ok
-            and record
-            and record.offer
-            and (record.state, record.search) == ("searching", search)
-        ):
+        if result.ok or record is None:
+            return
+        is_still_waiting = record.state == "searching" and record.search == search
+        if record.offer and is_still_waiting:
             self.decline(ctx, record)
             self._rules.settle(ctx, record, search, "declined")
 
     @part.internal("offer-closed")
     def _on_closed(self, ctx: Context, me: Object, offer: Ref[Object], outcome: str, cancelled: str) -> None:
-        if (record := self._rules.find_record(ctx, me.named)) and record.offer == offer:
+        record = self._rules.find_record(ctx, me.named)
+        if record and record.offer == offer:
             self.forget(ctx, record)
             if record.state == "searching":
-                self._rules.settle(
-                    ctx, record, record.search, "cancelled" if record.search == cancelled else outcome
-                )
+                if record.search == cancelled:  # this player has closed the offer
+                    outcome = "cancelled"
+                self._rules.settle(ctx, record, record.search, outcome)
 
     @part.hook("leave-offer", "on_leave", "on_expire")
     def _decline_when_gone(self, ctx: Context, me: Object) -> None:
-        if (record := self._rules.find_record(ctx, me.named)) and not ctx.online(me):
+        record = self._rules.find_record(ctx, me.named)
+        if record and not ctx.online(me):
             self.decline(ctx, record)
 
     def _tell(self, ctx: Context, user: Ref[Object], state: str, **fields: Any) -> None:

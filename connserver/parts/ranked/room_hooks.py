@@ -23,7 +23,10 @@ def run_before(cls: type[RoomObject], name: str, before: Callable[..., bool | No
 
     @wraps(handler)
     def combined(room: RoomObject, /, ctx: Context, *arguments: Any, **fields: Any) -> Any:
-        return None if before(room, ctx, *arguments[:1]) else handler(room, ctx, *arguments, **fields)
+        skips_handler = before(room, ctx, *arguments[:1])  # the member, if this hook has one
+        if skips_handler:
+            return None
+        return handler(room, ctx, *arguments, **fields)
 
     def fallback(ctx: Context, room: RoomObject, *member: Member) -> None:
         before(room, ctx, *member)

@@ -79,6 +79,10 @@ class Boards(Part):
         clean_checks: int = 0  # see `CLEAN_CHECKS`
         has_failed_scores: bool = False  # according to the last search
 
+        def is_closed(self) -> bool:
+            """Whether the payment of prizes has begun, so that no further score counts."""
+            return self.paid >= 0
+
     def __init__(
         self,
         plugin: Plugin,
@@ -141,19 +145,24 @@ class Boards(Part):
     ) -> int:
         """Move a player's row from the key `former` to the key `place`, and return the board's epoch.
 
-        The moves and removals of a row have the same result in any order.
+        The moves and removals of a row have the same result in any order. `score` is the player's total, and
+        `given` the score that was submitted. `has_then` marks a call that a release before 0.6.0 has stored.
         """
-        if season < self.season(ctx, previous=True) and not me.season:
+        was_just_created = not me.season
+        if was_just_created and season < self.season(ctx, previous=True):
             ctx.objects.delete(me)  # the board has expired, and a new one would pay prizes again
             return epoch
-        if epoch != me.epoch:
-            if not has_then:
+        if epoch != me.epoch:  # the board was cleared, so the total may include scores that no longer count
+            if not has_then:  # otherwise `Ranking._on_moved` starts over
                 submitted = {"given": given, "shown": shown, "picture": picture, "sent_at": sent_at}
                 self._start_over(ctx, me, place[2], season=season, epoch=epoch, **submitted)
             return me.epoch
         order = self._order(ctx, me)
-        if me.paid >= 0:
-            if former is not None and (order.is_cancelled(place) or order.strays([former])):
+        if me.is_closed():
+            # The score is too late. Its former row goes only if a later move or a removal has overtaken it.
+            if former is None:
+                return epoch
+            if order.is_cancelled(place) or order.strays([former]):
                 self._remove_row(ctx, me, former)
             return epoch
         self.stamps.refresh_profile(ctx, sent_at, place[2])
@@ -177,8 +186,11 @@ class Boards(Part):
         key = self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase)
         if key is not None:
             was_found = self._remove_row(ctx, me, key)
-            # No move will remove a former row: it may be abandoned, and a board that has paid ignores it.
-            if (erase or (me.paid >= 0 and not was_found)) and order.may_have_strays(key[2]):
+            # A move that has not arrived leaves the player's former row behind. An erasure cannot wait for
+            # that move, and a closed board ignores it, so both search for that row by name.
+            has_missed_move = me.is_closed() and not was_found
+            must_search = erase or has_missed_move
+            if must_search and order.may_have_strays(key[2]):
                 ctx.call(
                     me,
                     self.drop,
@@ -208,10 +220,14 @@ class Boards(Part):
         index = order.index(key)
         order.remove(key)
         retain(ctx, board)
-        # The unpaid rows move up between two batches of prizes.
-        if index is not None and index < board.paid < board.prizes:
-            board.paid, board.prizes = board.paid - 1, board.prizes - 1
-        return index is not None
+        if index is None:
+            return False
+        is_between_batches = board.paid < board.prizes
+        if is_between_batches and index < board.paid:
+            # The unpaid rows move up, and the next batch must not skip the first of them.
+            board.paid -= 1
+            board.prizes -= 1
+        return True
 
     @part.internal("set-profile", create=True)
     def set_profile(
@@ -229,8 +245,10 @@ class Boards(Part):
         key = self._resolve_key(
             ctx, me, self.set_profile, epoch, place, scan, shown=shown, picture=picture, sent_at=sent_at
         )
-        if key is not None and self.stamps.accept(ctx, sent_at, profile_of(key[2])):
-            self._order(ctx, me).set_profile(key, shown, picture)
+        if key is not None:
+            is_latest = self.stamps.accept(ctx, sent_at, profile_of(key[2]))
+            if is_latest:
+                self._order(ctx, me).set_profile(key, shown, picture)
         self._delete_if_blank(ctx, me)
 
     def _resolve_key(
@@ -254,7 +272,9 @@ class Boards(Part):
         order = self._order(ctx, board)
         is_overdue = 0 < board.season < self.season(ctx, previous=True)  # standings keep only two seasons
         are_keys_known = board.tracked and not is_overdue and not order.may_have_strays(place[2])
-        stop = 0 if are_keys_known else min(scan, len(board.pages))
+        if are_keys_known:
+            return None  # the standing would have sent the key of any row
+        stop = min(scan, len(board.pages))
         start = max(0, stop - 1) // SCAN_PAGES * SCAN_PAGES
         key = order.search(place[2], range(start, stop))
         if key is None and start:
@@ -272,7 +292,7 @@ class Boards(Part):
         reply: RankingRows = {"rows": [], "players": len(order)}
         if self._seasons is not None:
             reply["ends"] = self._seasons.end(ctx.now)
-        if self._winners and me.season and me.paid < 0:
+        if self._winners and me.season and not me.is_closed():
             reply["prizes_at"] = self._prize_time(me)
             if me.has_failed_scores:
                 reply["prizes_wait"] = True
@@ -309,7 +329,8 @@ class Boards(Part):
     def set_timers(self, ctx: Context, board: Board) -> None:
         """Schedule the end of a board's season, and the deletion of its unused pages."""
         # A board that has paid without storing `prizes` would pay again if `winners` was raised since.
-        if self._seasons is not None and board.season and not board.prizes < 0 <= board.paid:
+        has_paid_in_earlier_release = board.is_closed() and board.prizes < 0
+        if self._seasons is not None and board.season and not has_paid_in_earlier_release:
             due = self._seasons.end(board.season) + GRACE_S - self._lead_s(board)
             ctx.timer("end").set(self._end_season, at=due)
         if board.unused:
@@ -323,20 +344,24 @@ class Boards(Part):
     @part.internal("end")
     def _end_season(self, ctx: Context, me: Board) -> None:
         """Wait for the review and failed scores, pay the prizes, and delete the board a season later."""
-        timer, order, expires = ctx.timer("end"), self._order(ctx, me), self._expiry_time(me)
-        if me.paid < 0 and ctx.now < (due := self._prize_time(me) - self._lead_s(me)):
-            timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
-            return
-        if me.paid < 0 and self.awaits_scores and me.clean_checks < CLEAN_CHECKS:
-            assert self._seasons is not None
-            steps, end = {**self._score_steps(), self.move: "season"}, self._seasons.end(me.season)
-            ctx._find_failed_calls(steps, me.season, end, then=self._on_checked, clean_checks=me.clean_checks)
-            timer.set(self._end_season, after_s=REVIEW_POLL_INTERVAL_S)  # a recovery can lose the search
-            return
+        timer = ctx.timer("end")
+        expires = self._expiry_time(me)
+        if not me.is_closed():
+            due = self._prize_time(me) - self._lead_s(me)
+            if ctx.now < due:
+                timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
+                return
+            if self.awaits_scores and me.clean_checks < CLEAN_CHECKS:
+                self._search_failed_scores(ctx, me)
+                timer.set(self._end_season, after_s=REVIEW_POLL_INTERVAL_S)  # a recovery can lose the search
+                return
         if me.prizes < 0:
             # An earlier release stored no `prizes`. If it has paid and the board expires, nothing is owed.
-            is_settled = me.paid >= 0 and ctx.now >= expires
-            me.paid, me.prizes = max(0, me.paid), 0 if is_settled else min(self._winners, len(order))
+            if me.is_closed() and ctx.now >= expires:
+                me.prizes = 0
+            else:
+                me.prizes = min(self._winners, len(self._order(ctx, me)))
+            me.paid = max(0, me.paid)  # this closes the board
         if me.paid < me.prizes:
             self._pay_batch(ctx, me)
             timer.set(self._end_season, after_s=0)
@@ -345,9 +370,19 @@ class Boards(Part):
         else:
             self._discard_rows(ctx, me)
 
+    def _search_failed_scores(self, ctx: Context, board: Board) -> None:
+        assert self._seasons is not None
+        steps = {**self._score_steps(), self.move: "season"}
+        end = self._seasons.end(board.season)
+        ctx._find_failed_calls(
+            steps, board.season, end, then=self._on_checked, clean_checks=board.clean_checks
+        )
+
     def _lead_s(self, board: Board) -> float:
         """Return how long before the prizes the next search is due, so that they are paid on time."""
-        return (CLEAN_CHECKS - board.clean_checks) * CHECK_INTERVAL_S if self.awaits_scores else 0.0
+        if not self.awaits_scores:
+            return 0.0
+        return (CLEAN_CHECKS - board.clean_checks) * CHECK_INTERVAL_S
 
     @part.internal("scores-checked")
     def _on_checked(self, ctx: Context, me: Board, result: Result, clean_checks: int) -> None:
@@ -355,7 +390,8 @@ class Boards(Part):
         if has_failed_scores and not me.has_failed_scores:
             text = "prizes wait for scores that have failed; see `cs-cluster parked list`"
             ctx.log.warning(text, ranking=self.name, season=me.season)
-        had_failed_scores, me.has_failed_scores = me.has_failed_scores, has_failed_scores
+        had_failed_scores = me.has_failed_scores
+        me.has_failed_scores = has_failed_scores
         me.clean_checks = 0 if has_failed_scores else clean_checks + 1
         if has_failed_scores or had_failed_scores:
             ctx.timer("end").set(self._end_season, after_s=CHECK_INTERVAL_S)
@@ -364,7 +400,8 @@ class Boards(Part):
 
     def _pay_batch(self, ctx: Context, board: Board) -> None:
         """Pay the next winners, or first remove the former rows that abandoned moves have left among them."""
-        order, count = self._order(ctx, board), min(BATCH_SIZE, board.prizes - board.paid)
+        order = self._order(ctx, board)
+        count = min(BATCH_SIZE, board.prizes - board.paid)
         if strays := order.strays(order.keys(board.paid, count)):
             for key in strays:
                 order.remove(key)
@@ -375,16 +412,19 @@ class Boards(Part):
 
     def _prize_time(self, board: Board) -> float:
         assert self._seasons is not None
-        return min(self._seasons.end(board.season) + max(GRACE_S, self._review_s), self._expiry_time(board))
+        review_end = self._seasons.end(board.season) + max(GRACE_S, self._review_s)
+        return min(review_end, self._expiry_time(board))
 
     def _expiry_time(self, board: Board) -> float:
+        """Return when the following season ends, and this board is no longer the previous one."""
         assert self._seasons is not None
         return self._seasons.end(self._seasons.end(board.season))
 
     @part.internal("clear", create=True)
     def clear(self, ctx: Context, me: Board, sent_at: float = 0.0) -> None:
         """Remove all rows, and start a new epoch."""
-        if me.paid >= 0 or (is_late(ctx, sent_at) and self.season(ctx, at=sent_at) < self.season(ctx)):
+        has_missed_season = is_late(ctx, sent_at) and self.season(ctx, at=sent_at) < self.season(ctx)
+        if me.is_closed() or has_missed_season:
             ctx.log.warning("a ranking was not cleared, because its season has ended", ranking=self.name)
             self._delete_if_blank(ctx, me)
             return
@@ -399,21 +439,25 @@ class Boards(Part):
 
     def _discard_rows(self, ctx: Context, board: Board) -> None:
         board.unused = [*board.unused, *board.pages]
-        board.pages, board.counts, board.firsts, board.cancelled = [], [], [], []
+        board.pages = []
+        board.counts = []
+        board.firsts = []
+        board.cancelled = []
         self._sweep(ctx, board)
 
     @part.internal("sweep")
     def _sweep(self, ctx: Context, me: Board) -> None:
         """Delete unused pages in batches, and finally the board itself if its season is over."""
         count = BATCH_SIZE
-        if me.is_restoring and me.unused and me.paid < 0:
-            count = 0 if self._restore_rows(ctx, me) else 1
+        if me.is_restoring and me.unused and not me.is_closed():
+            has_rows_left = self._restore_rows(ctx, me)
+            count = 0 if has_rows_left else 1  # a page is deleted only after its rows are restored
         for page in me.unused[:count]:
             ctx.objects.delete(page)
         me.unused = me.unused[count:]
         if me.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
-        elif me.paid >= 0 and ctx.now >= self._expiry_time(me):  # the sweep of a `clear` can be late
+        elif me.is_closed() and ctx.now >= self._expiry_time(me):  # the sweep of a `clear` can be late
             ctx.objects.delete(me)
 
     def _restore_rows(self, ctx: Context, board: Board) -> bool:

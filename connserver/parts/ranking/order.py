@@ -3,6 +3,10 @@
 The root lists pages of up to `MAX_PAGE_ROWS` rows each. One handler can therefore find a row by bisection,
 and its place by adding up the sizes of the pages before it.
 
+A new score *moves* a row: it removes the former key and inserts the new one. If the move from A to B is
+parked, the move from B to C arrives first. It finds no B, and notes that key as *cancelled*, so that the late
+move will not insert it. Until then, the player's row at A is a *stray*.
+
 Invariant: `firsts` holds the key of each page's first row, so the name of a player leaves it with their row.
 Earlier releases did not update it when rows moved; a stale key is still a lower bound for its page.
 """
@@ -67,7 +71,10 @@ class PagedOrder:
     def index(self, key: Key) -> int | None:
         """Return the number of rows before the row with this key, or None if there is no such row."""
         position = self._find(key)
-        return None if position is None else sum(self._root.counts[: position[0]]) + position[1]
+        if position is None:
+            return None
+        number, offset = position
+        return sum(self._root.counts[:number]) + offset
 
     def rows(self, after: int, count: int) -> list[LeaderboardRow]:
         """Return up to `count` rows as clients receive them, skipping the first `after`."""
@@ -84,7 +91,8 @@ class PagedOrder:
 
     def _positions(self, after: int, count: int) -> Iterator[tuple[int, Page, int]]:
         """Yield the index, page and offset of each row in a range."""
-        skipped, stop = 0, max(0, after) + count
+        skipped = 0
+        stop = max(0, after) + count
         for number, size in enumerate(self._root.counts):
             if after < skipped + size and skipped < stop:
                 page = self._page(number)
@@ -106,7 +114,14 @@ class PagedOrder:
         latest: dict[str, float] = {}
         for player, _, time in map(str.split, self._root.cancelled):
             latest[player] = max(latest.get(player, 0.0), float(time))
-        return [key for key in keys if key[1] < latest.get(_checksum(key[2]), 0.0)] if latest else []
+        if not latest:
+            return []
+        outdated = []
+        for key in keys:
+            _, reached_at, name = key
+            if reached_at < latest.get(_checksum(name), 0.0):
+                outdated.append(key)
+        return outdated
 
     def insert(self, key: Key, score: int, shown: str, picture: str) -> None:
         """Add a row, unless its removal has come first."""
@@ -139,7 +154,8 @@ class PagedOrder:
         number, offset = position
         page = self._page(number)
         if page.shown[offset]:
-            page.shown[offset], page.pictures[offset] = shown, picture
+            page.shown[offset] = shown
+            page.pictures[offset] = picture
             if _text_bytes(key[2], shown, picture) > LARGE_ROW_BYTES:
                 self._split_if_large(number)
 
@@ -162,7 +178,8 @@ class PagedOrder:
         if position is None:
             self._root.cancelled = [*self._root.cancelled, _tag(key)][-MAX_CANCELLED:]
             return
-        root, (number, offset) = self._root, position
+        root = self._root
+        number, offset = position
         page = self._page(number)
         for column in COLUMNS:
             del getattr(page, column)[offset]
@@ -179,7 +196,8 @@ class PagedOrder:
             self._split(number)
 
     def _split(self, number: int) -> None:
-        root, page = self._root, self._page(number)
+        root = self._root
+        page = self._page(number)
         half = len(page.players) // 2
         upper = self._ctx.objects.create(self._page_kind, near=root)
         for column in COLUMNS:
@@ -198,7 +216,9 @@ class PagedOrder:
             return None
         number, offset = self._bisect(key)
         page = self._page(number)
-        return (number, offset) if offset < len(page.players) and self._key_at(page, offset) == key else None
+        if offset < len(page.players) and self._key_at(page, offset) == key:
+            return number, offset
+        return None
 
     def _bisect(self, key: Key) -> tuple[int, int]:
         """Return the page number and offset at which a row with this key belongs."""

@@ -93,9 +93,9 @@ class Ranking(Part):
     @part.kind("standing", undo="skip")
     class _Standing(Retained):
         season: float = 0.0  # the last season in which the player has scored
-        epoch: int = 0
-        score: int | None = None
-        time: float = 0.0
+        epoch: int = 0  # that of the season's board, as far as this standing knows
+        score: int | None = None  # None while the player has no row in `season`
+        time: float = 0.0  # when `score` was reached; part of the row's key
         sent_at: float = 0.0  # when `score` was submitted
         previous: Entry | None = None  # of the season before `season`
         previous_sent_at: float = 0.0
@@ -166,7 +166,8 @@ class Ranking(Part):
         """
         check_player(player)
         shown, picture = name_and_picture(profile)
-        standing, score = self._standing(ctx, player), clamp_score(score)
+        standing = self._standing(ctx, player)
+        score = clamp_score(score)
         ctx.call(standing, self._add_score, score=score, shown=shown, picture=picture, sent_at=ctx.now)
 
     def top(
@@ -208,7 +209,8 @@ class Ranking(Part):
 
     @part.method("around")
     def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply[RankingRows]:
-        standing, season = self._standing(ctx, ctx.user_name), self._boards.season(ctx)
+        standing = self._standing(ctx, ctx.user_name)
+        season = self._boards.season(ctx)
         return ctx.call(
             standing, self._locate, season=season, then=self._on_located, count=clamp_count(count)
         )
@@ -261,22 +263,41 @@ class Ranking(Part):
     @contextmanager
     def _season_of_score(self, ctx: Context, me: _Standing, sent_at: float) -> Iterator[float]:
         """Yield the season for which a score counts. A standing that has left it is rewound meanwhile."""
-        season = self._boards.season(ctx, at=sent_at if self._boards.awaits_scores else 0.0)
+        # Only a season with prizes waits for late scores. Otherwise they count when they arrive.
+        counts_at = sent_at if self._boards.awaits_scores else ctx.now
+        season = self._boards.season(ctx, at=counts_at)
         if season >= me.season:
             yield season
-        elif season != self._boards.season(ctx, previous=True, at=me.season):
-            # The standing has forgotten that season, or the clock was set back.
+        elif season == self._boards.season(ctx, previous=True, at=me.season):
+            # For example, Sunday's score was parked, and the player has scored again on Monday.
+            with self._rewound(me, season):
+                yield season
+        else:  # the standing has forgotten that season, or the clock was set back
             yield self._boards.season(ctx)
-        else:
-            current = me.season, me.epoch, me.score, me.time, me.sent_at
-            entry = self._entry(me, season)
-            me.epoch, me.score, me.time = (
-                (entry["epoch"], entry["score"], entry["time"]) if entry else (0, None, 0.0)
-            )
-            me.season, me.sent_at, me.previous = season, me.previous_sent_at, None
-            yield season
-            me.previous, me.previous_sent_at = self._entry(me, season), me.sent_at
-            me.season, me.epoch, me.score, me.time, me.sent_at = current
+
+    @contextmanager
+    def _rewound(self, me: _Standing, season: float) -> Iterator[None]:
+        """Make a standing's previous season its current one, and store the result as `previous` again."""
+        current = me.season, me.epoch, me.score, me.time, me.sent_at
+        entry = self._entry(me, season)
+        self._begin_season(me, season)
+        if entry is not None:
+            me.epoch = entry["epoch"]
+            me.score = entry["score"]
+            me.time = entry["time"]
+        me.sent_at = me.previous_sent_at
+        me.previous = None
+        yield
+        me.previous = self._entry(me, season)
+        me.previous_sent_at = me.sent_at
+        me.season, me.epoch, me.score, me.time, me.sent_at = current
+
+    @staticmethod
+    def _begin_season(standing: _Standing, season: float) -> None:
+        standing.season = season
+        standing.epoch = 0
+        standing.score = None
+        standing.time = 0.0
 
     def _count_score(
         self, ctx: Context, me: _Standing, season: float, score: int, shown: str, picture: str, sent_at: float
@@ -286,14 +307,19 @@ class Ranking(Part):
         if me.season != season:
             me.previous = self._entry(me, self._boards.season(ctx, previous=True, at=season))
             me.previous_sent_at = me.sent_at
-            me.season, me.epoch, me.score, me.time = season, 0, None, 0.0
+            self._begin_season(me, season)
         if self._keep == "latest":
             me.sent_at = sent_at
-        former, total = self._key(me, season), self._combine(me.score, score)
+        former = self._key(me, season)
+        total = self._combine(me.score, score)
         if total == me.score:
             return
-        # The times of a player's keys ascend within a season, by which its board recognizes a former row.
-        me.score, me.time = total, max(ctx.now, nextafter(me.time, inf)) if season else ctx.now
+        me.score = total
+        if season:
+            # The times of a player's keys ascend within a season, by which its board recognizes a former row.
+            me.time = max(ctx.now, nextafter(me.time, inf))
+        else:
+            me.time = ctx.now
         me.sent_at = sent_at
         ctx.call(
             self._boards.board(ctx, season),
@@ -374,11 +400,14 @@ class Ranking(Part):
         with self._season_of_score(ctx, me, season):
             if season != me.season:
                 return
-            if me.epoch == epoch or me.epoch < new_epoch:
+            predates_clear = me.epoch == epoch or me.epoch < new_epoch
+            if predates_clear:  # otherwise another score has already started over
                 if epoch == UNKNOWN_EPOCH:  # a restored row knows only when its score has arrived
                     sent_at = min(sent_at, me.sent_at)
                 retain(ctx, me)
-                me.epoch, me.score, me.sent_at = new_epoch, None, 0.0
+                me.epoch = new_epoch
+                me.score = None
+                me.sent_at = 0.0
             self._add_score(ctx, me, given, shown, picture, sent_at)
 
     def _forget_scores(self, ctx: Context, season: float, epoch: int) -> None:
@@ -415,8 +444,12 @@ class Ranking(Part):
         self, ctx: Context, me: _Standing, shown: str, picture: str, sent_at: float = 0.0
     ) -> None:
         is_latest = self._stamps.accept(ctx, sent_at, profile_of(me.named))
-        for season in self._stored_seasons(ctx) if is_latest else ():
-            if self._entry(me, season) is not None or me.season > season:
+        if not is_latest:
+            self._delete_if_unused(ctx, me)
+            return
+        for season in self._stored_seasons(ctx):
+            may_have_forgotten_row = me.season > season
+            if self._entry(me, season) is not None or may_have_forgotten_row:
                 row = self._row_address(ctx, me, season)
                 ctx.call(
                     self._boards.board(ctx, season),
@@ -438,36 +471,46 @@ class Ranking(Part):
         self._stamps.accept(ctx, sent_at or ctx.now, removal)  # an operator sends no time
         if is_late(ctx, sent_at):
             retain(ctx, me)
-        has_newer = me.season == intended and self._keep != "sum" and is_overtaken(ctx, sent_at, me.sent_at)
-        for season in self._stored_seasons(ctx):
-            if not erase and (season != intended or has_newer):
-                continue
-            row = self._row_address(ctx, me, season)
-            if erase and not me.season:
-                # Most deleted users are guests who never scored, so the scan must be short. It is for those
-                # whose standing an earlier release deleted when they were removed from the next season.
-                row["scan"] = min(row["scan"], SCAN_PAGES)
-            ctx.call(self._boards.board(ctx, season), self._boards.drop, erase=erase, **row)
-            if me.season == season:
-                me.score = None
-            elif me.previous is not None and me.previous["season"] == season:
-                me.previous = None
         if erase:
-            if me.season and self._boards.may_be_overdue(ctx):
-                oldest = self._boards.season(ctx, previous=True)
-                ctx.each(self._boards.Board, self._boards.erase_if_overdue, player=me.named, before=oldest)
-            for prize_id in me.prizes:
-                ctx.timer(f"prize-{prize_id}").cancel()
-            ctx.objects.delete(me)
-        else:
-            self._delete_if_unused(ctx, me)
+            self._erase_standing(ctx, me)
+            return
+        has_newer_score = me.season == intended and is_overtaken(ctx, sent_at, me.sent_at)
+        keeps_row = has_newer_score and self._keep != "sum"  # a sum includes the scores that must go
+        if intended in self._stored_seasons(ctx) and not keeps_row:
+            self._drop_row(ctx, me, intended, erase=False)
+        self._delete_if_unused(ctx, me)
+
+    def _erase_standing(self, ctx: Context, standing: _Standing) -> None:
+        for season in self._stored_seasons(ctx):
+            self._drop_row(ctx, standing, season, erase=True)
+        if standing.season and self._boards.may_be_overdue(ctx):
+            oldest = self._boards.season(ctx, previous=True)
+            ctx.each(self._boards.Board, self._boards.erase_if_overdue, player=standing.named, before=oldest)
+        for prize_id in standing.prizes:
+            ctx.timer(f"prize-{prize_id}").cancel()
+        ctx.objects.delete(standing)
+
+    def _drop_row(self, ctx: Context, standing: _Standing, season: float, *, erase: bool) -> None:
+        row = self._row_address(ctx, standing, season)
+        if erase and not standing.season:
+            # Most deleted users are guests who never scored, so the scan must be short. It is for those
+            # whose standing an earlier release deleted when they were removed from the next season.
+            row["scan"] = min(row["scan"], SCAN_PAGES)
+        ctx.call(self._boards.board(ctx, season), self._boards.drop, erase=erase, **row)
+        if standing.season == season:
+            standing.score = None
+        elif standing.previous is not None and standing.previous["season"] == season:
+            standing.previous = None
 
     def _row_address(self, ctx: Context, standing: _Standing, season: float) -> dict[str, Any]:
         """Return the arguments with which a season's board finds the player's row (see `Boards.drop`)."""
         entry = self._entry(standing, season)
         if entry is not None:
             return {"epoch": entry["epoch"], "place": self._key(standing, season), "scan": 0}
-        may_have_forgotten = season < self._boards.season(ctx) and not 0 < standing.season <= season
+        # Earlier releases forgot a row when the player scored in the next season, or was removed from it.
+        is_past = season < self._boards.season(ctx)
+        would_know_row = 0 < standing.season <= season
+        may_have_forgotten = is_past and not would_know_row
         scan = LARGEST_INTEGER if may_have_forgotten else 0
         return {"epoch": UNKNOWN_EPOCH, "place": [0, 0.0, standing.named], "scan": scan}
 
@@ -515,7 +558,7 @@ class Ranking(Part):
         prize = me.prizes.get(prize_id)
         if prize is None or prize["in_flight"]:
             return  # a timer and a call can both ask for it
-        if self._prize is None:
+        if self._prize is None:  # a reload has removed the option
             del me.prizes[prize_id]
             return
         prize["in_flight"] = True
@@ -543,7 +586,10 @@ class Ranking(Part):
         failures: int,
     ) -> None:
         """Receive the outcome of a prize. It declares all arguments, so the game's handler need not."""
-        if prize_id in me.prizes and self._must_retry(ctx, result, player, place):
+        is_owed = False
+        if prize_id in me.prizes:  # unless the winner was erased meanwhile
+            is_owed = self._must_retry(ctx, result, player, place)
+        if is_owed:
             me.prizes[prize_id]["in_flight"] = False
             self._retry_later(ctx, prize_id, failures, (result.retry_after_ms or 0) / 1000)
         else:
@@ -551,7 +597,8 @@ class Ranking(Part):
             self._delete_if_unused(ctx, me)
 
     def _retry_later(self, ctx: Context, prize_id: str, failures: int, at_least_s: float = 0.0) -> None:
-        delay_s = max(at_least_s, min(MIN_RETRY_DELAY_S * 2 ** min(failures, 10), MAX_RETRY_DELAY_S))
+        backoff_s = min(MIN_RETRY_DELAY_S * 2 ** min(failures, 10), MAX_RETRY_DELAY_S)
+        delay_s = max(at_least_s, backoff_s)
         timer = ctx.timer(f"prize-{prize_id}")
         timer.set(self._try_prize, after_s=delay_s, prize_id=prize_id, failures=failures + 1)
 
@@ -573,8 +620,10 @@ class Ranking(Part):
     def _entries(standing: _Standing) -> list[Entry]:
         entries = [] if standing.previous is None else [standing.previous]
         if standing.score is not None:
-            season, epoch, time = standing.season, standing.epoch, standing.time
-            entries.append(Entry(season=season, epoch=epoch, score=standing.score, time=time))
+            current = Entry(
+                season=standing.season, epoch=standing.epoch, score=standing.score, time=standing.time
+            )
+            entries.append(current)
         return entries
 
     def _entry(self, standing: _Standing, season: float) -> Entry | None:
@@ -589,9 +638,9 @@ class Ranking(Part):
     @staticmethod
     def _delete_if_unused(ctx: Context, standing: _Standing) -> None:
         """Delete an empty standing, unless it has a `season`, which shows that a scan may be needed."""
-        if standing.score is None and not (
-            standing.season or standing.prizes or ctx.now < standing.kept_until
-        ):
+        if standing.score is not None or standing.season or standing.prizes:
+            return
+        if ctx.now >= standing.kept_until:
             ctx.objects.delete(standing)
 
     def _standing(self, ctx: Context, player: str) -> Ref[_Standing]:

@@ -73,8 +73,12 @@ class Seasons(ChangeableOption):
                 f"{self._ranking}: `season` cannot be added, because the stored scores belong to no season; "
                 f"keep {self._ranking} as it was, and add a Ranking with another name and the season"
             )
-        former = Schedule(*stored[2:4]) if stored[2:] else None
-        old = Seasons(self._ranking, Schedule(*stored[:2]), former, "".join(stored[4:]))
+        when, zone, *switch = stored
+        if switch:
+            former_when, former_zone, switch_on = switch
+            old = Seasons(self._ranking, Schedule(when, zone), Schedule(former_when, former_zone), switch_on)
+        else:
+            old = Seasons(self._ranking, Schedule(when, zone))
         if self._agrees_with(old, now):
             return ""
         problem = f"{self._ranking}: this `season` would move the current or the previous season"
