@@ -30,6 +30,7 @@ def user_name(value: object, error: str) -> str:
     """Check a user name; ClientError with the code `error` if it cannot be one."""
     if type(value) is int or (type(value) is float and value.is_integer()):
         value = str(int(value))  # many sites number their users
-    if problem := user_name_problem(value if isinstance(value, str) else ""):
+    name = value if isinstance(value, str) else ""  # any other type is refused like an empty name
+    if problem := user_name_problem(name):
         raise ClientError(error, problem)
-    return str(value)
+    return name

@@ -79,6 +79,7 @@ class FetchedKeys:
         self._cached = CachedJwks()
         self._keys: tuple[Key, ...] = ()
         self._absent: dict[str | None, float] = {}
+        """The negative cache: when each unknown key id last caused a fetch."""
         self._failures = 0
         self._pending: Future[CachedJwks] | None = None
         self._started = 0.0
@@ -109,8 +110,10 @@ class FetchedKeys:
             )
         if self._pending is not None and abs(wall - self._started) < KEY_WAIT_TIMEOUT_S:
             raise Undecided
-        is_named = kid is not None and any(key.kid == kid for key in candidates)
-        if (self._cached.problem and not is_named) or not self._keys:
+        # If the token names a known key, its signature is wrong, and no fetch would change that.
+        names_known_key = kid is not None and any(key.kid == kid for key in candidates)
+        may_lack_key = bool(self._cached.problem) and not names_known_key
+        if may_lack_key or not self._keys:
             reason = "the keys of the identity provider cannot be fetched now: try again later"
             raise ClientError("unavailable", f"login: {reason}")
 
@@ -154,14 +157,17 @@ class FetchedKeys:
             except Exception as error:
                 work.set_result(replace(known, problem=f"{type(error).__name__}: {error}"))
 
-        self._pending, self._started = work, wall
+        self._pending = work
+        self._started = wall
         threading.Thread(target=run, name="jwks", daemon=True).start()
 
     def _collect_result(self) -> None:
         """Adopt the result of the fetching thread, if it has finished."""
         if self._pending is None or not self._pending.done():
             return
-        before, self._cached, self._pending = self._cached, self._pending.result(), None
+        before = self._cached
+        self._cached = self._pending.result()
+        self._pending = None
         if self._cached.text != before.text:
             self._keys = parse_jwks(self._cached.text.encode())
             log.info("auth.keys_changed", address=self._address, keys=len(self._keys))
@@ -188,11 +194,12 @@ def fetch_newer(
         if shared.at > known.at:
             known = shared
             age_s = abs(wall - known.at)
-            if age_s < max_age_s or (
-                age_s < REFRESH_INTERVAL_S and is_sufficient(parse_jwks(known.text.encode()))
-            ):
+            if age_s < max_age_s:
                 return replace(known, problem="")
-        tried = tuple(at for at in shared.tried or known.tried if abs(wall - at) < FETCH_WINDOW_S)
+            if age_s < REFRESH_INTERVAL_S and is_sufficient(parse_jwks(known.text.encode())):
+                return replace(known, problem="")
+        attempts = shared.tried or known.tried  # without a shared file, each gateway counts its own
+        tried = tuple(at for at in attempts if abs(wall - at) < FETCH_WINDOW_S)
         if shared.problem and tried and 0 <= wall - tried[-1] < RETRY_BACKOFF_S.first:
             return replace(known, tried=tried, problem=shared.problem)  # another gateway has just asked
         if len(tried) >= MAX_FETCHES:
@@ -218,9 +225,11 @@ def fetch(address: str) -> str:
     headers = {"Accept": "application/json"}
     request = Request("GET", address, headers, RESPONSE_TIMEOUT_S, MAX_RESPONSE_BYTES, proxy=_proxy(address))
     try:
-        response, is_too_large = send(request), False
+        response = send(request)
+        is_too_large = False
     except TooLarge as error:
-        response, is_too_large = error.response, True
+        response = error.response
+        is_too_large = True
     except TimedOut:
         raise NoAnswer(f"{address} has not answered within {RESPONSE_TIMEOUT_S:g} s") from None
     except Unreachable as error:
@@ -282,6 +291,8 @@ def _read(data: bytes, address: str) -> CachedJwks:
         known = CachedJwks(**document["keys"])
         if known.at:
             parse_jwks(known.text.encode())
-        return replace(known, tried=tuple(known.tried)) if document["address"] == address else CachedJwks()
+        if document["address"] != address:
+            return CachedJwks()
+        return replace(known, tried=tuple(known.tried))
     except (ValueError, TypeError, KeyError, AttributeError):
         return CachedJwks()

@@ -7,8 +7,7 @@ accepted it as a shared one would accept tokens that anyone has signed.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 from joserfc.errors import JoseError
@@ -77,7 +76,8 @@ def matching_keys(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[
 
     If `kid` is None, all keys for the algorithm match.
     """
-    matches, model = [], JWSRegistry.algorithms[algorithm]
+    matches = []
+    model = JWSRegistry.algorithms[algorithm]
     for key in keys:
         try:
             model.check_key(key)
@@ -97,7 +97,8 @@ class FileKeys:
     def __init__(self, config: AuthConfig, algorithms: tuple[str, ...]) -> None:
         if config.secret_file is None:
             raise _fault("cluster.toml", f"[auth]: provider {config.provider!r} needs `secret_file`")
-        self._file, self._algorithms = config.secret_file, algorithms
+        self._file = config.secret_file
+        self._algorithms = algorithms
         self._allows_jwks = config.provider == "jwt"
         self._version = versions([self._file])
         self._keys = self._read()
@@ -124,7 +125,8 @@ class FileKeys:
                 log.warning("auth.keys_not_changed", reason=str(error))
             self.problem = problem
             return
-        self._version, self.problem = version, self._exposure_warning()
+        self._version = version
+        self.problem = self._exposure_warning()
         log.info("auth.keys_changed", file=str(self._file))
 
     def wait(self) -> None:
@@ -214,19 +216,25 @@ def _parse_single_key(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key,
     A secret yields one key for each way in which other programs may have read the file.
     """
     kinds = {name[:2] for name in algorithms}
-    if not kinds or not kinds <= _READERS.keys() or ("HS" in kinds and len(kinds) > 1):
+    has_unknown_kind = not kinds <= _READERS.keys()
+    mixes_secret_and_public = "HS" in kinds and len(kinds) > 1
+    if not kinds or has_unknown_kind or mixes_secret_and_public:
         raise ValueError(f"jwt_algorithms {list(algorithms)} need different kinds of keys, or an unknown one")
     forms = secret_forms(content)
-    if "HS" not in kinds:
-        public = (*forms, *(restore_pem(form.decode("latin-1")).encode().strip() for form in forms))
-        imported = (_try_import(_READERS[kind], form) for kind in kinds for form in public)
-        keys = [*islice((key for key in imported if key is not None), 1)]
-        if not any(matching_keys(keys, name, None) for name in algorithms):
-            raise ValueError(
-                f"it has no public key for jwt_algorithms {list(algorithms)}; save the whole key as PEM, "
-                "from -----BEGIN to the -----END line"
-            )
-        return tuple(keys)
+    if "HS" in kinds:
+        return _parse_secret(forms)
+    public = (*forms, *(restore_pem(form.decode("latin-1")).encode().strip() for form in forms))
+    imported = (_try_import(_READERS[kind], form) for kind in kinds for form in public)
+    key = next((each for each in imported if each is not None), None)
+    if key is None or not any(matching_keys([key], name, None) for name in algorithms):
+        raise ValueError(
+            f"it has no public key for jwt_algorithms {list(algorithms)}; save the whole key as PEM, "
+            "from -----BEGIN to the -----END line"
+        )
+    return (key,)
+
+
+def _parse_secret(forms: Sequence[bytes]) -> tuple[Key, ...]:
     if len(forms[0]) < MIN_SECRET_BYTES:
         raise ValueError(f"the secret must have at least {MIN_SECRET_BYTES} bytes")
     if any(b"-----BEGIN" in form for form in forms):

@@ -94,31 +94,37 @@ class Tokens:
             reason = getattr(error, "error", "") or "unreadable"
             raise _refused(f"it is not a signed JWT ({reason})") from None
         self._check(claims, wall)
-        config = self._config
-        subject = claim(claims, config.jwt_user_claim)
-        if subject is None or subject == "":
-            raise _refused(f"it has no `{config.jwt_user_claim}`, which is the user's name")
-        try:
-            user = user_name(subject, "unauthorized")
-        except ClientError as error:
-            raise _refused(f"`{config.jwt_user_claim}` is {_quote(subject)}, and {error.reason}") from None
-        claimed_user = message.get("user")
-        if (
-            claimed_user not in (None, "")
-            and name_forms(user_name(claimed_user, "unauthorized"))[-1] != name_forms(user)[-1]
-        ):
-            raise ClientError("unauthorized", "login: `user` is not the user of the token; omit `user`")
-        roles = parse_roles(claim(claims, config.jwt_roles_claim))
-        # A provider's roles can collide with these names, which have a special meaning here.
-        reserved = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
-        roles = tuple(role for role in roles if role not in reserved)
-        until = float(min(claims["exp"], LARGEST_INTEGER) + config.jwt_leeway_s)
+        user = self._user_of(claims)
+        if message.get("user") not in (None, ""):
+            claimed_user = user_name(message["user"], "unauthorized")
+            # The two may be different Unicode spellings of one name.
+            if name_forms(claimed_user)[-1] != name_forms(user)[-1]:
+                raise ClientError("unauthorized", "login: `user` is not the user of the token; omit `user`")
+        roles_until = None
+        if self._config.jwt_roles_expire:
+            roles_until = float(min(claims["exp"], LARGEST_INTEGER) + self._config.jwt_leeway_s)
         plugin_claims = {
             name: claims[name]
             for name, max_chars in _PLUGIN_CLAIMS.items()
             if _is_text(claims.get(name), max_chars)
         }
-        return UserIdentity(user, roles, until if config.jwt_roles_expire else None, claims=plugin_claims)
+        return UserIdentity(user, self._roles_of(claims), roles_until, claims=plugin_claims)
+
+    def _user_of(self, claims: Mapping[str, Any]) -> str:
+        user_claim = self._config.jwt_user_claim
+        subject = claim(claims, user_claim)
+        if subject is None or subject == "":
+            raise _refused(f"it has no `{user_claim}`, which is the user's name")
+        try:
+            return user_name(subject, "unauthorized")
+        except ClientError as error:
+            raise _refused(f"`{user_claim}` is {_quote(subject)}, and {error.reason}") from None
+
+    def _roles_of(self, claims: Mapping[str, Any]) -> tuple[str, ...]:
+        roles = parse_roles(claim(claims, self._config.jwt_roles_claim))
+        # A provider's roles can collide with these names, which have a special meaning here.
+        reserved = (GUEST_ROLE, BOT_ROLE) if self._config.provider == "jwt" else (BOT_ROLE,)
+        return tuple(role for role in roles if role not in reserved)
 
     def _claims(self, token: str, wall: float) -> dict[str, Any]:
         """The claims of a token that one of the keys has signed."""
@@ -126,18 +132,20 @@ class Tokens:
         header = signed.headers()
         if "crit" in header:
             raise _refused(f"its header requires extensions: `crit` is {_quote(header['crit'])}")
-        algorithm, kid = header["alg"], header.get("kid")
+        algorithm = header["alg"]
+        kid = header.get("kid")
         allowed = self._registry.allowed or ()
         if algorithm not in allowed:
             raise _refused(f"it is signed with {_quote(algorithm)}, and {' and '.join(allowed)} are accepted")
-        name = kid if isinstance(kid, str) else None
-        keys = self._keys.find(algorithm, name)
+        key_id = kid if isinstance(kid, str) else None
+        keys = self._keys.find(algorithm, key_id)
 
         def has_signed(key: Key) -> bool:
             return jws.validate_compact(signed, key, registry=self._registry)
 
         if not any(map(has_signed, keys)):
-            self._keys.renew(algorithm, name, has_signed, wall)
+            # The provider may have a new key. While that is being fetched, this raises `Undecided`.
+            self._keys.renew(algorithm, key_id, has_signed, wall)
             if not keys:
                 raise _refused(f"its key (`kid` is {_quote(kid)}) is not among the keys for {algorithm}")
             raise _refused(
@@ -162,7 +170,8 @@ class Tokens:
             raise _refused(self._describe_claim_error(error, claims, int(wall))) from None
 
     def _describe_claim_error(self, error: ClaimError, claims: Mapping[str, Any], now: int) -> str:
-        name, value = error.claim, claims.get(error.claim)
+        name = error.claim
+        value = claims.get(error.claim)
         if isinstance(error, MissingClaimError):
             return f"it has no `{name.replace(',', '` and no `')}`"
         if isinstance(error, ExpiredTokenError):
@@ -191,7 +200,8 @@ def unverified_claim(token: str, name: str) -> list[str]:
         value = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))[name]
     except (ValueError, LookupError, TypeError, RecursionError):
         return []
-    return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, str)]
+    items = value if isinstance(value, list) else [value]
+    return [item for item in items if isinstance(item, str)]
 
 
 def claim(claims: Mapping[str, Any], name: str) -> Any:

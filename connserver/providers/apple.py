@@ -30,6 +30,8 @@ from connserver.runtime.rate_limits import Buckets
 APPLE_ROOT_CA_G3: Final = "63343abfb89a6a03ebb57e9b3f5fa7be7c4f5c756f3017b3a8c488c3653e9179"
 ONE_TIME_TYPES: Final = ("Consumable", "Non-Consumable")
 REFUND_KINDS: Final = ("REFUND", "REVOKE", "REFUND_REVERSED")
+FULLY_REVOKED: Final = 100_000
+"""Apple's `revocationPercentage` is in thousandths of a percent."""
 UNPROVEN_BURST: Final = 60
 UNPROVEN_SPACING_S: Final = 2.0
 
@@ -65,9 +67,9 @@ class AppStore(Store):
         url: str = "",
         timeout_s: float = TIMEOUT_S,
     ) -> None:
-        if shared_secret and (
-            not is_secret_name(shared_secret) or re.fullmatch("[0-9a-f]{32}", shared_secret)
-        ):
+        looks_like_value = shared_secret and re.fullmatch("[0-9a-f]{32}", shared_secret)
+        is_invalid_name = shared_secret and not is_secret_name(shared_secret)
+        if looks_like_value or is_invalid_name:
             raise ValueError("AppStore: shared_secret must be the name of a secret, and not its value")
         self.secrets = (key_secret, shared_secret) if shared_secret else (key_secret,)
         self.sandbox_access = sandbox_access
@@ -77,23 +79,31 @@ class AppStore(Store):
         self._api = ServerApi(bundle_id, key_id, issuer_id, key_secret, self._url, timeout_s)
         self._signatures = Signatures(roots, timeout_s)
         self._may_report_bundle_id = True  # until a purchase confirms it, or it has been reported
-        self._unproven, self._unproven_lock = Buckets[str](), threading.Lock()
+        self._unproven = Buckets[str]()
+        self._unproven_lock = threading.Lock()
 
     def development_settings(self) -> list[str]:
-        settings = {
-            "`url` is a test server; remove that option": self._url,
-            'guests cannot buy in App Review; set sandbox_access="everyone"': self.sandbox_access is None,
-        }
-        return [problem for problem, applies in settings.items() if applies]
+        problems = []
+        if self._url:
+            problems.append("`url` is a test server; remove that option")
+        if self.sandbox_access is None:
+            problems.append('guests cannot buy in App Review; set sandbox_access="everyone"')
+        return problems
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
         fields = unwrap(receipt)
         data = "".join((fields.get("jwsrepresentation") or fields["receipt"]).split())
-        if unverified_claims(data):
+        if unverified_claims(data):  # StoreKit 2 sends a signed transaction
             return self._verify_jws(data, sandbox)
-        transaction_id = fields.get("transactionid", data if is_transaction_id(data) else "")
-        if is_app_receipt(data) and (contents := self._api.verify_app_receipt(data, self._shared_secret)):
-            return self._verify_app_receipt(contents, transaction_id, fields.get("productid", ""), sandbox)
+        if is_transaction_id(data):  # the client has sent a bare number
+            fields.setdefault("transactionid", data)
+        transaction_id = fields.get("transactionid", "")
+        if is_app_receipt(data):  # StoreKit 1 sends one receipt for the whole app
+            contents = self._api.verify_app_receipt(data, self._shared_secret)
+            if contents is not None:
+                return self._verify_app_receipt(
+                    contents, transaction_id, fields.get("productid", ""), sandbox
+                )
         if is_transaction_id(transaction_id):
             return self._verify_id(transaction_id, sandbox)
         raise Refused(
@@ -118,9 +128,14 @@ class AppStore(Store):
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
         number = trim(order_number).upper()
-        if signed := self._look_up(number, False):
-            return [_transaction(self._original(signed))] if signed.rawType in ONE_TIME_TYPES else []
-        items = map(self._confirm, self._api.order(number) if re.fullmatch("[0-9A-Z]{1,40}", number) else ())
+        signed = self._look_up(number, is_sandbox=False)
+        if signed is not None:  # the number is a transaction's ID, and not that of an invoice
+            if signed.rawType not in ONE_TIME_TYPES:
+                return []
+            return [_transaction(self._original(signed))]
+        if not re.fullmatch("[0-9A-Z]{1,40}", number):
+            return []
+        items = map(self._confirm, self._api.order(number))
         return [
             replace(_transaction(item), order_number=number)
             for item in items
@@ -136,7 +151,8 @@ class AppStore(Store):
             )
         if (signed := self._signatures.verify(jws)) is None:
             raise Refused("bad_receipt", "this is not a transaction that the App Store has signed")
-        original_id, is_sandbox = str(signed.originalTransactionId), _is_sandbox(signed)
+        original_id = str(signed.originalTransactionId)
+        is_sandbox = _is_sandbox(signed)
         if signed.bundleId != self._api.bundle_id:
             self._refuse_other_app(str(signed.bundleId), original_id, is_sandbox)
         _check_accepted(signed, sandbox)
@@ -146,9 +162,9 @@ class AppStore(Store):
         self._count_unproven("transaction IDs")
         signed = None
         with suppress(NotReleased):
-            signed = self._look_up(transaction_id, False)
+            signed = self._look_up(transaction_id, is_sandbox=False)
         if signed is None and sandbox:
-            signed = self._look_up(transaction_id, True)
+            signed = self._look_up(transaction_id, is_sandbox=True)
         if signed is None:
             raise Refused("unknown_receipt", f"the App Store does not know transaction {transaction_id} yet")
         _check_accepted(signed, sandbox)
@@ -161,7 +177,9 @@ class AppStore(Store):
         if receipt.bundle_id != self._api.bundle_id:
             self._refuse_other_app(receipt.bundle_id, min(originals, default="0"), receipt.is_sandbox)
         if transaction_id or product:
-            signed = self._find_purchase(receipt, transaction_id) or self._find_unlock(receipt, product)
+            signed = self._find_purchase(receipt, transaction_id)
+            if signed is None:
+                signed = self._find_unlock(receipt, product)
         elif len(originals) == 1:
             signed = self._current(min(originals), receipt.is_sandbox)
         else:
@@ -174,7 +192,9 @@ class AppStore(Store):
                 "unknown_receipt", "this StoreKit 1 receipt does not list that transaction; refresh it"
             )
         _check_accepted(signed, sandbox)
-        return replace(_transaction(signed), is_guessable=signed.originalTransactionId not in originals)
+        # A client can send its own receipt together with the ID of a stranger's purchase.
+        is_in_receipt = signed.originalTransactionId in originals
+        return replace(_transaction(signed), is_guessable=not is_in_receipt)
 
     def _find_purchase(self, receipt: AppReceipt, transaction_id: str) -> Payload | None:
         for item in receipt.in_app:
@@ -190,7 +210,9 @@ class AppStore(Store):
         for item in receipt.in_app:
             if item.product_id == product and not item.cancellation_date:
                 signed = self._current(item.original_transaction_id, receipt.is_sandbox)
-                return signed if signed.rawType == "Non-Consumable" and not signed.revocationDate else None
+                if signed.rawType != "Non-Consumable" or signed.revocationDate:
+                    return None
+                return signed
         return None
 
     def _refuse_other_app(self, bundle_id: str, transaction_id: str, is_sandbox: bool) -> NoReturn:
@@ -210,7 +232,8 @@ class AppStore(Store):
     def _count_unproven(self, what: str) -> None:
         """Limit the look-ups that cost a client no purchase, so that they cannot use up Apple's quota."""
         with self._unproven_lock:
-            now, capacity_s = time.monotonic(), UNPROVEN_BURST * UNPROVEN_SPACING_S
+            now = time.monotonic()
+            capacity_s = UNPROVEN_BURST * UNPROVEN_SPACING_S
             level = self._unproven.level(what, capacity_s, now) + UNPROVEN_SPACING_S
             if level > capacity_s:
                 raise ProviderUnavailable(TITLE, f"is being asked about too many {what}")
@@ -229,8 +252,12 @@ class AppStore(Store):
         raise ProviderUnavailable(TITLE, "has signed this purchase, but does not list it yet")
 
     def _look_up(self, transaction_id: str, is_sandbox: bool) -> Payload | None:
-        jws = self._api.transaction(transaction_id, is_sandbox) if is_transaction_id(transaction_id) else None
-        return None if jws is None else self._confirm(jws)
+        if not is_transaction_id(transaction_id):
+            return None
+        jws = self._api.transaction(transaction_id, is_sandbox)
+        if jws is None:
+            return None
+        return self._confirm(jws)
 
     def _confirm(self, jws: str) -> Payload:
         """Verify a transaction that the API has just signed."""
@@ -250,7 +277,8 @@ class AppStore(Store):
             signed = None
             with suppress(*MALFORMED):
                 notification = unverified_claims(record["signedPayload"])  # its transaction is signed too
-                kind, at = notification["notificationType"], notification["signedDate"] / 1000
+                kind = notification["notificationType"]
+                at = notification["signedDate"] / 1000
                 signed = self._signatures.verify(notification["data"]["signedTransactionInfo"])
             if signed is None or signed.bundleId != self._api.bundle_id:
                 log.warning("purchases.refund_unreadable", store=self.name)
@@ -275,15 +303,22 @@ def _is_sandbox(signed: Payload) -> bool:
 def _transaction(signed: Payload) -> Transaction:
     assert signed.originalTransactionId and signed.productId
     quantity = signed.quantity or 1
-    revoked = (signed.revocationPercentage or 100_000) if signed.revocationDate else 0  # in 0.001 %
+    refunded = 0
+    if signed.revocationDate:
+        revoked = signed.revocationPercentage or FULLY_REVOKED
+        refunded = ceil(round(quantity * revoked / FULLY_REVOKED, 3))  # 66.667 % of three units are two
     is_sandbox = _is_sandbox(signed)
+    prefix = "sandbox-" if is_sandbox else ""  # the numbers of the two environments could collide
     is_shared = signed.rawInAppOwnershipType == "FAMILY_SHARED"
+    account = signed.appAccountToken or ""
+    if is_shared:
+        account = ""  # a family member is not the buyer
     return Transaction(
-        id=("sandbox-" if is_sandbox else "") + signed.originalTransactionId,  # their numbers could collide
+        id=prefix + signed.originalTransactionId,
         product=signed.productId,
         quantity=quantity,
-        refunded=ceil(round(quantity * revoked / 100_000, 3)),  # 66.667 % of three units are two
-        account="" if is_shared else signed.appAccountToken or "",  # a family member is not the buyer
+        refunded=refunded,
+        account=account,
         at=signed.purchaseDate / 1000 if signed.purchaseDate else None,
         is_sandbox=is_sandbox,
         is_shared=is_shared,

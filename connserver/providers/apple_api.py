@@ -22,6 +22,8 @@ from connserver.providers.pasted import read_private_key, trim
 TITLE: Final = "the App Store"
 API_URLS: Final = {False: "https://api.storekit.apple.com", True: "https://api.storekit-sandbox.apple.com"}
 RECEIPT_URLS: Final = {False: "https://buy.itunes.apple.com", True: "https://sandbox.itunes.apple.com"}
+HISTORY_S: Final = {False: 179 * 86_400.0, True: 29.5 * 86_400.0}
+"""How far back notifications are requested. As for the URLs, the key says whether it is the sandbox."""
 TOKEN_LIFETIME_S: Final = 300
 NOT_FOUND: Final = (APIError.TRANSACTION_ID_NOT_FOUND, APIError.INVALID_TRANSACTION_ID)
 RETRYABLE: Final = (
@@ -31,7 +33,9 @@ RETRYABLE: Final = (
     APIError.PAGINATION_TOKEN_EXPIRED,  # the next poll starts from the first page
 )
 # The statuses of verifyReceipt. Any other is an outage.
-VALID, WRONG_SHARED_SECRET, FROM_SANDBOX = 0, 21004, 21007
+VALID: Final = 0
+WRONG_SHARED_SECRET: Final = 21004
+FROM_SANDBOX: Final = 21007
 INVALID: Final = (21002, 21003, 21010)
 
 
@@ -60,10 +64,13 @@ class ServerApi:
     def __init__(
         self, bundle_id: str, key_id: str, issuer_id: str, key_secret: str, url: str, timeout_s: float
     ) -> None:
-        self.bundle_id, self._issuer_id = trim(bundle_id), trim(issuer_id).lower()
+        self.bundle_id = trim(bundle_id)
+        self._issuer_id = trim(issuer_id).lower()
         self._key_id = trim(key_id).removeprefix("SubscriptionKey_").removesuffix(".p8")
         self._key_secret = key_secret
-        self._test_urls = {False: url, True: f"{url}/sandbox"} if url else None
+        test_urls = {False: url, True: f"{url}/sandbox"}
+        self._api_urls = test_urls if url else API_URLS
+        self._receipt_urls = test_urls if url else RECEIPT_URLS
         # Each endpoint has its own rate limit in each environment.
         self._http: dict[tuple[str, bool], HttpService] = defaultdict(lambda: _Service(TITLE, timeout_s))
 
@@ -74,18 +81,23 @@ class ServerApi:
     def transaction(self, transaction_id: str, sandbox: bool, bundle_id: str = "") -> str | None:
         """Return a signed transaction, or None if Apple does not know it. `bundle_id` names another app."""
         reply = self._request("GET", f"transactions/{transaction_id}", sandbox, bundle_id)
-        return None if reply is None else reply.get("signedTransactionInfo") or ""
+        if reply is None:
+            return None
+        return reply.get("signedTransactionInfo") or ""
 
     def order(self, order_id: str) -> Sequence[str]:
         """Return the signed transactions on an invoice."""
-        return (self._request("GET", f"lookup/{order_id}", False) or {}).get("signedTransactions") or ()
+        reply = self._request("GET", f"lookup/{order_id}", sandbox=False)
+        if reply is None:
+            return ()
+        return reply.get("signedTransactions") or ()
 
     def notifications(
         self, kinds: Sequence[str], since: float, until: float, page: str, sandbox: bool
     ) -> tuple[Sequence[Any], str]:
         """Return a page of the history. A query has one kind, so the pages go through `kinds` in turn."""
         now = time.time()
-        since = min(max(since, now - (29.5 if sandbox else 179) * 86_400), now - 60)
+        since = min(max(since, now - HISTORY_S[sandbox]), now - 60)
         # A pagination token belongs to one query, so the page carries the query's dates.
         page = page or f"{kinds[0]} {since * 1000:.0f} {max(until, now) * 1000:.0f} "
         kind, start, end, token = page.split(" ", 3)
@@ -95,7 +107,10 @@ class ServerApi:
         records = reply.get("notificationHistory") or ()
         if reply.get("hasMore"):
             return records, f"{kind} {start} {end} {reply['paginationToken']}"
-        return records, "" if kind == kinds[-1] else f"{kinds[kinds.index(kind) + 1]} {start} {end} "
+        if kind == kinds[-1]:
+            return records, ""
+        next_kind = kinds[kinds.index(kind) + 1]
+        return records, f"{next_kind} {start} {end} "
 
     def verify_app_receipt(self, receipt: str, password_secret: str) -> AppReceipt | None:
         """Return the contents of any app's StoreKit 1 receipt, or None if Apple does not confirm it."""
@@ -103,7 +118,8 @@ class ServerApi:
         if password_secret:
             body["password"] = trim(secret(password_secret))
         for sandbox in (False, True):
-            http, url = self._http["verifyReceipt", sandbox], (self._test_urls or RECEIPT_URLS)[sandbox]
+            http = self._http["verifyReceipt", sandbox]
+            url = self._receipt_urls[sandbox]
             reply = http.json(http.request("POST", f"{url}/verifyReceipt", json=body))
             if (status := reply.get("status")) != FROM_SANDBOX:
                 break
@@ -123,7 +139,8 @@ class ServerApi:
     def _request(
         self, method: str, path: str, sandbox: bool, bundle_id: str = "", **options: Any
     ) -> dict[str, Any] | None:
-        http, url = self._http[path.partition("/")[0], sandbox], (self._test_urls or API_URLS)[sandbox]
+        http = self._http[path.partition("/")[0], sandbox]
+        url = self._api_urls[sandbox]
         headers = {"Authorization": f"Bearer {self._token(bundle_id or self.bundle_id)}"}
         response = http.request(method, f"{url}/inApps/v1/{path}", headers=headers, **options)
         reply = {} if response.status_code == 401 else http.json(response)  # a 401 is not JSON
@@ -135,7 +152,7 @@ class ServerApi:
         if code in RETRYABLE:
             raise ProviderUnavailable(TITLE, f"has failed with error {code}")
         if code == 401 and not sandbox and not bundle_id:
-            self.check_settings()
+            self.check_settings()  # this raises if the sandbox rejects the key too
             raise NotReleased(TITLE, "accepts only sandbox requests, as it does until an app's first release")
         raise ProviderError(
             f"{TITLE} has rejected a request with error {code}; check AppStore's bundle_id "
@@ -143,7 +160,8 @@ class ServerApi:
         )
 
     def _token(self, bundle_id: str) -> str:
-        name, now = self._key_secret, int(time.time())
+        name = self._key_secret
+        now = int(time.time())
         key = read_private_key(secret(name))
         if not isinstance(key, EllipticCurvePrivateKey) or key.curve.name != "secp256r1":
             raise ProviderError(
@@ -157,4 +175,7 @@ class _Service(HttpService):
     def retry_after_s(self, response: Response) -> float:
         """Apple's Retry-After is a Unix time in milliseconds."""
         value = response.headers.get("Retry-After", "")
-        return min(max(float(value) / 1000 - time.time(), 1.0), MAX_RETRY_S) if value.isdecimal() else RETRY_S
+        if not value.isdecimal():
+            return RETRY_S
+        wait_s = float(value) / 1000 - time.time()
+        return min(max(wait_s, 1.0), MAX_RETRY_S)

@@ -38,9 +38,12 @@ class Signatures:
     def trusted_root(self, jws: str) -> bytes | None:
         """Return the root certificate that a transaction names, if it is one of `roots`."""
         with suppress(*MALFORMED):
-            if len(jws) <= MAX_JWS_CHARS:
-                root = b64decode(jwt.get_unverified_header(jws)["x5c"][2])
-                return root if sha256(root).hexdigest() in self._roots else None
+            if len(jws) > MAX_JWS_CHARS:
+                return None
+            chain = jwt.get_unverified_header(jws)["x5c"]  # the leaf, the intermediate and the root
+            root = b64decode(chain[2])
+            if sha256(root).hexdigest() in self._roots:
+                return root
         return None
 
     def verify(self, jws: str) -> Payload | None:
@@ -66,12 +69,16 @@ class Signatures:
 
     def _verify(self, jws: str, online: bool) -> Payload | None:
         with suppress(VerificationException, *MALFORMED):
-            if root := self.trusted_root(jws):
-                claims = unverified_claims(jws)
-                create = _cached_verifier if online else _verifier  # clients must not fill the cache
-                verifier = create(root, claims["bundleId"], claims["environment"] == "Sandbox", online)
-                signed = verifier.verify_and_decode_signed_transaction(jws)
-                return signed if signed.originalTransactionId and signed.productId else None
+            root = self.trusted_root(jws)
+            if not root:
+                return None
+            claims = unverified_claims(jws)
+            is_sandbox = claims["environment"] == "Sandbox"
+            create = _cached_verifier if online else _verifier  # clients must not fill the cache
+            verifier = create(root, claims["bundleId"], is_sandbox, online)
+            signed = verifier.verify_and_decode_signed_transaction(jws)
+            if signed.originalTransactionId and signed.productId:
+                return signed
         return None
 
 

@@ -92,7 +92,9 @@ class DiscordSignIn(SignInProvider):
         )
         if _has_too_many_tokens(response):
             raise ProviderUnavailable("Discord", "is limiting this player's authorizations", 60)
-        if response.status_code == 401 or _rejects_client(body := self._http.json(response)):
+        is_unauthorized = response.status_code == 401
+        body = {} if is_unauthorized else self._http.json(response)
+        if is_unauthorized or _rejects_client(body):
             raise ProviderError(
                 f"Discord has rejected the ID or the secret of application {self._client_id}; check "
                 f"`client_id`, and run `cs-cluster secret set {self._key_secret}`"
@@ -100,7 +102,8 @@ class DiscordSignIn(SignInProvider):
         if response.status_code == 400:
             reason = "Discord has rejected the code, `redirect_uri` or `code_verifier`; authorize again"
             raise Refused("bad_token", reason)
-        if not isinstance(access_token := body.get("access_token"), str):
+        access_token = body.get("access_token")
+        if not isinstance(access_token, str):
             raise ProviderUnavailable("Discord", f"has sent no access token (HTTP {response.status_code})")
         return access_token
 

@@ -87,7 +87,8 @@ class GooglePlay(Store):
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
         fields = unwrap(receipt)
         token = fields.get("purchasetoken") or fields["receipt"]
-        if not is_token(token) or token.startswith("GPA."):
+        is_order_number = token.startswith("GPA.")
+        if is_order_number or not is_token(token):
             raise Refused(
                 "unsupported_receipt",
                 "this contains no Google Play purchase token; send the token, or the purchase as JSON",
@@ -99,21 +100,25 @@ class GooglePlay(Store):
         return _supported_transaction(token, purchase)
 
     def acknowledge(self, transaction_id: str, product_id: str, permanent: bool) -> None:
-        token, action = transaction_id, "acknowledge" if permanent else "consume"
+        token = transaction_id
+        action = "acknowledge" if permanent else "consume"
         path = f"purchases/products/{quote(product_id, safe='')}/tokens/{quote(token, safe='')}:{action}"
-        if isinstance(self._request(self._http, "POST", path, json={} if permanent else None), dict):
+        reply = self._request(self._http, "POST", path, json={} if permanent else None)
+        if not isinstance(reply, _Rejection):
             return
         # Google can reject a repetition after a lost reply, with the same error as a premature request.
         purchase = self._purchase(token)
-        if (
-            isinstance(purchase, _Rejection) and purchase.status == 404
-        ):  # Google would refund it if we gave up
-            raise ProviderUnavailable(TITLE, "does not list the purchase yet")
-        if isinstance(purchase, _Rejection) or _transaction(token, purchase).state == "cancelled":
+        if isinstance(purchase, _Rejection):
+            if purchase.status == 404:  # Google would refund it if we gave up
+                raise ProviderUnavailable(TITLE, "does not list the purchase yet")
+            return
+        if _transaction(token, purchase).state == "cancelled":
             return
         is_acknowledged = purchase.get("acknowledgementState") == "ACKNOWLEDGEMENT_STATE_ACKNOWLEDGED"
         is_consumed = _offer(purchase).get("consumptionState") == "CONSUMPTION_STATE_CONSUMED"
-        if not (is_consumed or (permanent and is_acknowledged)):
+        if permanent and is_acknowledged:
+            return
+        if not is_consumed:
             raise ProviderUnavailable(TITLE, f"cannot {action} the purchase yet")
 
     def refunds(self, since: float, until: float, page: str, sandbox: bool) -> tuple[Sequence[Refund], str]:
@@ -135,8 +140,12 @@ class GooglePlay(Store):
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
         number = trim(order_number).upper()
-        order = self._request(self._http, "GET", f"orders/{number}") if is_token(number) else None
-        token = order.get("purchaseToken", "") if isinstance(order, dict) else ""
+        if not is_token(number):
+            return []
+        order = self._request(self._http, "GET", f"orders/{number}")
+        if isinstance(order, _Rejection):
+            return []
+        token = order.get("purchaseToken", "")
         purchase = self._purchase(token)  # an order lacks the account token
         if isinstance(purchase, _Rejection) or "testPurchaseContext" in purchase:
             return []
@@ -177,20 +186,23 @@ class GooglePlay(Store):
         return f"{self._url or API_URL}/androidpublisher/v3/applications/{package}/{path}"
 
     def _refund(self, voided: dict[str, Any]) -> Refund | None:
-        id, quantity = voided.get("orderId"), voided.get("voidedQuantity") or None
+        transaction_id = voided.get("orderId")  # a promo code has none
+        quantity = voided.get("voidedQuantity") or None  # None stands for all units
         token = voided.get("purchaseToken", "")
-        # voidedQuantity counts only this refund, and earlier ones may be outside the time window.
-        if (quantity or not id) and isinstance(purchase := self._purchase(token), dict):
-            current = _transaction(token, purchase)
-            id = current.id
-            if quantity and current.refunded < current.quantity:  # the last refund reports its own reason
-                quantity = max(quantity, current.refunded)
-        if not id:
+        if quantity or not transaction_id:
+            purchase = self._purchase(token)
+            if not isinstance(purchase, _Rejection):
+                current = _transaction(token, purchase)
+                transaction_id = current.id
+                # voidedQuantity counts only this refund, and earlier ones may be outside the time window.
+                # If nothing is left, the last refund has an entry too, which must report its own reason.
+                if quantity and current.refunded < current.quantity:
+                    quantity = max(quantity, current.refunded)
+        if not transaction_id:
             log.warning("purchases.refund_unreadable", store=self.name)
             return None
-        return Refund(
-            id, "chargeback" if str(voided.get("voidedReason")) == CHARGEBACK else "refund", quantity
-        )
+        is_chargeback = str(voided.get("voidedReason")) == CHARGEBACK
+        return Refund(transaction_id, "chargeback" if is_chargeback else "refund", quantity)
 
     def _purchase(self, token: str) -> dict[str, Any] | _Rejection:
         if not is_token(token):
@@ -211,7 +223,8 @@ class GooglePlay(Store):
                 break
         if status < 300:
             return http.json(response) if method == "GET" else {}
-        reply, reason = http.json(response), ""
+        reply = http.json(response)
+        reason = ""
         with suppress(LookupError, TypeError):
             reason = reply["error"]["errors"][0]["reason"]
         if reason in QUOTA_REASONS:
@@ -237,7 +250,8 @@ class GooglePlay(Store):
 
     def _credentials(self, key: str) -> Any:
         file = read_json_key(key)
-        private_key, email = read_private_key(str(file.get("private_key"))), file.get("client_email")
+        private_key = read_private_key(str(file.get("private_key")))
+        email = file.get("client_email")
         if not (isinstance(private_key, RSAPrivateKey) and email):
             raise self._key_error("is not a service account's JSON key")
         # The file's other fields could direct the library to other hosts.
@@ -277,20 +291,32 @@ def _supported_transaction(token: str, purchase: dict[str, Any]) -> Transaction:
 
 
 def _transaction(token: str, purchase: dict[str, Any]) -> Transaction:
-    product, offer = purchase["productLineItem"][0]["productId"], _offer(purchase)
+    product = purchase["productLineItem"][0]["productId"]
+    offer = _offer(purchase)
     state = STATES.get(purchase.get("purchaseStateContext", {}).get("purchaseState"))
-    order, paid_at = purchase.get("orderId"), purchase.get("purchaseCompletionTime")
+    order = purchase.get("orderId")
+    paid_at = purchase.get("purchaseCompletionTime")
     quantity = offer.get("quantity", 1)
-    kept = 0 if state == "cancelled" else offer.get("refundableQuantity", quantity) if order else quantity
+    # Google neither echoes a token nor promises that it has only one spelling, so the ID of a paid purchase
+    # comes from the reply.
+    if order:
+        transaction_id = order
+    elif paid_at:  # a promo code has no order
+        transaction_id = f"{product}/{purchase.get('regionCode', '')}/{paid_at}"
+    else:  # this ID is provisional, until the purchase is paid
+        transaction_id = digest(token)
+    refunded = 0
+    if paid_at and state == "cancelled":
+        refunded = quantity
+    elif paid_at and order:
+        refunded = quantity - offer.get("refundableQuantity", quantity)
     return Transaction(
-        # Google neither echoes a token nor promises that it has only one spelling, so the ID of a paid
-        # purchase comes from the reply. A promo code has no order.
-        id=order or (f"{product}/{purchase.get('regionCode', '')}/{paid_at}" if paid_at else digest(token)),
+        id=transaction_id,
         token=token,
         product=product,
         state=state or "pending",
         quantity=quantity,
-        refunded=quantity - kept if paid_at else 0,
+        refunded=refunded,
         account=purchase.get("obfuscatedExternalAccountId", ""),
         at=datetime.fromisoformat(paid_at).timestamp() if paid_at else None,
         is_sandbox="testPurchaseContext" in purchase,

@@ -105,9 +105,11 @@ class HttpService:
         if query := _encode_form(params or {}):
             url += f"{'&' if '?' in url else '?'}{query}"
         if isinstance(data, Mapping):
-            data, implied["Content-Type"] = _encode_form(data), "application/x-www-form-urlencoded"
+            data = _encode_form(data)
+            implied["Content-Type"] = "application/x-www-form-urlencoded"
         elif json is not None:
-            data, implied["Content-Type"] = dumps(json, allow_nan=False), "application/json"
+            data = dumps(json, allow_nan=False)
+            implied["Content-Type"] = "application/json"
         if auth is not None:
             implied["Authorization"] = f"Basic {b64encode(':'.join(auth).encode()).decode()}"
         for name in headers or ():

@@ -25,16 +25,19 @@ def read_private_key(text: str) -> PrivateKeyTypes | None:
     """Read a PEM key, with any line breaks or none. Its body or its Base64 encoding also works."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         data = _decode_pem(text)
-        return load_der_private_key(_decode_pem(data.decode()) if b"-----BEGIN" in data else data, None)
+        if b"-----BEGIN" in data:  # the whole PEM file was in Base64
+            data = _decode_pem(data.decode())
+        return load_der_private_key(data, password=None)
     return None
 
 
 def read_json_key(text: str) -> dict[str, Any]:
     """Read a JSON object, which may be quoted, escaped or in Base64. Returns {} for anything else."""
     with suppress(ValueError):
-        text = text if "{" in text else b64decode(trim(text)).decode()
+        if "{" not in text:
+            text = b64decode(trim(text)).decode()
         text = text[text.index("{") : text.rindex("}") + 1].replace("\u00a0", " ")
-        if re.match(r'[^"]*\\"', text):
+        if re.match(r'[^"]*\\"', text):  # its first quote is escaped, so it was copied from a string
             text = json.loads(f'"{text}"', strict=False)
         file = json.loads(text, strict=False)  # `echo` and .env files turn \n into line breaks
         return file if isinstance(file, dict) else {}

@@ -50,12 +50,19 @@ class Smtp(Mailer):
         ca_file: str | None = None,
         timeout_s: float = 15.0,
     ) -> None:
-        self._sender, host, user = parse_sender(sender), host.strip(), user.strip()
+        self._sender = parse_sender(sender)
+        host = host.strip()
+        user = user.strip()
         if not host or "/" in host or host.count(":") == 1:
             raise ValueError('Smtp: `host` must be like "smtp.example.com"; pass the port as `port`')
-        self._host, self._port, self._user = host, port, user
-        self._is_implicit = port == IMPLICIT_TLS_PORT if implicit_tls is None else implicit_tls
-        self._ca_file, self._timeout_s = ca_file, timeout_s
+        self._host = host
+        self._port = port
+        self._user = user
+        if implicit_tls is None:
+            implicit_tls = port == IMPLICIT_TLS_PORT
+        self._is_implicit = implicit_tls
+        self._ca_file = ca_file
+        self._timeout_s = timeout_s
         self._title = f"the mail server {host}:{port}"
         self._tls: ssl.SSLContext | None = None
         self.secrets = [password_secret] if user else []
@@ -91,7 +98,9 @@ class Smtp(Mailer):
 
     def _submit(self, mail: Mail, password: str) -> None:
         message = compose(self._sender, mail)
-        tls = self._tls = self._tls or _load_roots(self._ca_file)
+        tls = self._tls  # read once, because another thread's failure can clear it
+        if tls is None:
+            tls = self._tls = _load_roots(self._ca_file)
         with closing(self._connect(tls)) as connection:
             if not self._is_implicit:
                 connection.starttls(context=tls)
@@ -104,7 +113,8 @@ class Smtp(Mailer):
     def _log_in(self, connection: smtplib.SMTP, password: str) -> None:
         """Like `SMTP.login`, which reports only a lost connection if the server hangs up after a refusal."""
         connection.ehlo_or_helo_if_needed()
-        connection.user, connection.password = self._user, password
+        connection.user = self._user
+        connection.password = password
         offered = connection.esmtp_features.get("auth", "").split()
         mechanisms: dict[str, Any] = {
             "PLAIN": connection.auth_plain,
@@ -131,22 +141,23 @@ class Smtp(Mailer):
 
     def _explain_reply(self, error: OSError, status: int, reply: bytes | str, mail: Mail) -> Exception:
         text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
-        server, codes = self._title, describe_status(status, text)
-        is_login = isinstance(error, smtplib.SMTPAuthenticationError)
-        if (is_login and status >= 500) or status == AUTHENTICATION_REQUIRED:
+        server = self._title
+        codes = describe_status(status, text)
+        is_permanent = status >= 500
+        is_login_rejected = is_permanent and isinstance(error, smtplib.SMTPAuthenticationError)
+        if is_login_rejected or status == AUTHENTICATION_REQUIRED:
             remedy = " and the secret ".join(["check `user`", *self.secrets])
             return ProviderError(f"{server} has rejected the login with status {codes}; {remedy}")
         is_rcpt = isinstance(error, smtplib.SMTPRecipientsRefused)
         knows_recipient = is_rcpt or isinstance(error, smtplib.SMTPDataError)
         concerns_recipient = is_rcpt or mail.to.lower() in text.lower()
-        if (status >= 500 and not knows_recipient) or blames_setup(
-            status, text, concerns_recipient=concerns_recipient
-        ):
+        rejects_any_recipient = is_permanent and not knows_recipient
+        if rejects_any_recipient or blames_setup(status, text, concerns_recipient=concerns_recipient):
             return ProviderError(
                 f"{server} refuses this sender's mail with status {codes}; check `sender` and `user`, and "
                 "that your mail service has verified the sender and lets it write to any address"
             )
-        if status >= 500:
+        if is_permanent:
             return Refused("rejected", f"{server} has rejected the recipient with status {codes}")
         return ProviderUnavailable(server, f"has deferred the mail with status {codes}")
 

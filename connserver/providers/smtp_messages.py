@@ -51,12 +51,14 @@ def compose(sender: Sender, mail: Mail) -> bytes:
     """Return a message in its 7-bit wire format."""
     if not (mail.to.isascii() and mail.to.isprintable()):
         raise ValueError("Smtp: the recipient's address must be printable ASCII")
-    message, subject = MIMENonMultipart("text", "plain"), _one_line(mail.subject)
+    message = MIMENonMultipart("text", "plain")
+    subject = _one_line(mail.subject)
     name, address = sender
     message["From"] = formataddr(sender) if _is_plain(name) else f"{_encode('From', name)}\n <{address}>"
     message["To"] = mail.to
     message["Subject"] = subject if _is_plain(subject) else _encode("Subject", subject)
-    message["Date"], message["Message-ID"] = formatdate(usegmt=True), make_msgid(domain=sender.domain)
+    message["Date"] = formatdate(usegmt=True)
+    message["Message-ID"] = make_msgid(domain=sender.domain)
     message["Auto-Submitted"] = "auto-generated"
     charset = Charset("utf-8")
     charset.body_encoding = QP

@@ -41,11 +41,16 @@ def blames_setup(status: int, reply: str, *, concerns_recipient: bool) -> bool:
     text = " ".join(word for word in reply.lower().split() if not _ADDRESS_OR_DOMAIN.search(word))
     if enhanced[1:] in _SENDER_STATUSES or _SETUP_EVEN_IF_DEFERRED.search(text):
         return True
-    if status < 500 or (enhanced[1:] in _RECIPIENT_STATUSES and "sender" not in text):
+    if status < 500:  # the mail is only deferred
+        return False
+    if enhanced[1:] in _RECIPIENT_STATUSES and "sender" not in text:
         return False
     if _SETUP.search(text):
         return True
-    return not _RECIPIENT.search(text) and (enhanced.startswith("5.7.") or not concerns_recipient)
+    if _RECIPIENT.search(text):
+        return False
+    is_against_policy = enhanced.startswith("5.7.")
+    return is_against_policy or not concerns_recipient
 
 
 def _enhanced_status(reply: str) -> str:

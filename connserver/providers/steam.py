@@ -112,7 +112,8 @@ class SteamSignIn(SignInProvider):
             )
         if user.publisherbanned:
             raise Refused("publisher_banned", "the publisher has banned this Steam account")
-        if not self.family_sharing and user.ownersteamid not in (0, user.steamid):
+        is_borrowed = user.ownersteamid not in (0, user.steamid)
+        if is_borrowed and not self.family_sharing:
             raise Refused("borrowed_game", "this game does not support Family Sharing; buy your own copy")
         return str(user.steamid)
 
@@ -189,7 +190,9 @@ class SteamStore(OrderingStore):
         raise failure.exception(f"create an order for item {order.product_id}")
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
-        order = self._query(receipt, sandbox) if is_unsigned(receipt, 64) else None
+        order = None
+        if is_unsigned(receipt, 64):
+            order = self._query(receipt, sandbox)
         if order is None or not order.items:
             raise Refused("bad_receipt", "Steam does not know this order")
         if order.status == "Approved":
@@ -213,25 +216,35 @@ class SteamStore(OrderingStore):
         return [_transaction(order, False) for order in orders], page
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
-        if not is_unsigned(number := trim(order_number), 64):
+        number = trim(order_number)
+        if not is_unsigned(number, 64):
             return []
-        order = self._query(number, False, by="transid") or self._query(number, False)
-        return [_transaction(order, False)] if order and order.orderid and order.items else []
+        order = self._query(number, sandbox=False, by="transid")  # the number on the invoice
+        if order is None:
+            order = self._query(number, sandbox=False, by="orderid")
+        if order is None or not order.is_from_game:
+            return []
+        return [_transaction(order, sandbox=False)]
 
     def _list_orders(
         self, since: float, until: float, page: str, sandbox: bool, matches: Callable[[SteamOrder], bool]
     ) -> tuple[Sequence[SteamOrder], str]:
         # A page is a second, and the last order ID that has been returned of that second.
-        second, last_id = map(int, page.split(":")) if page else (int(since), 0)
+        second, last_id = int(since), 0
+        if page:
+            second, last_id = map(int, page.split(":"))
         orders = sorted(self._report(second, sandbox), key=lambda order: order.position)
         if not orders:
             return [], ""
         next_page = max(orders[-1].second, second + 1), 0  # a report may end within its last second
         unread = [order for order in orders if (second, last_id) < order.position < next_page]
-        matching = [order for order in unread if order.orderid and order.items and matches(order)]
+        matching = [order for order in unread if order.is_from_game and matches(order)]
         if len(matching) > PAGE_SIZE:
             next_page = matching[PAGE_SIZE - 1].position
-        return matching[:PAGE_SIZE], "{}:{}".format(*next_page) if next_page[0] <= until else ""
+        next_second, next_id = next_page
+        if next_second > until:
+            return matching[:PAGE_SIZE], ""
+        return matching[:PAGE_SIZE], f"{next_second}:{next_id}"
 
     def _initiate(self, order: Order) -> Failure | None:
         buyer = {"steamid": order.buyer}
@@ -274,7 +287,7 @@ class SteamStore(OrderingStore):
         if reply.errorcode in (Code.DENIED, Code.TOO_LATE):
             return msgspec.structs.replace(order, status="Failed")
         if reply.errorcode in (Code.NOT_APPROVED, *REFUSALS):
-            return order
+            return order  # it stays pending: the player can, for example, still add funds
         raise reply.exception(f"charge for order {order.orderid}")
 
     def _report(self, second: int, sandbox: bool) -> Sequence[SteamOrder]:

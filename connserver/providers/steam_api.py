@@ -54,17 +54,20 @@ class WebApi:
         self._rejected_until: dict[int, float] = {}
 
     def development_settings(self) -> list[str]:
-        settings = {
-            "app_id is 480, Valve's example game; use your own": self.app_id == 480,
-            f"url is not {URL}; remove the option": self._url != URL,
-        }
-        return [problem for problem, applies in settings.items() if applies]
+        problems = []
+        if self.app_id == 480:
+            problems.append("app_id is 480, Valve's example game; use your own")
+        if self._url != URL:
+            problems.append(f"url is not {URL}; remove the option")
+        return problems
 
     def call(self, method: str, path: str, arguments: dict[str, Any], result: type[T]) -> T | Failure:
         """Return the `params` of the reply, or its error. 64-bit numbers arrive as strings."""
         key = trim(secret(self._key_secret))
         attempt = hash((key, path.partition("/")[0]))  # a rejection by the sandbox must not stop real sales
-        if not re.fullmatch("[!-~]+", key) or time.monotonic() < self._rejected_until.get(attempt, 0):
+        is_valid_header = re.fullmatch("[!-~]+", key) is not None
+        was_just_rejected = time.monotonic() < self._rejected_until.get(attempt, 0)
+        if not is_valid_header or was_just_rejected:
             raise self._key_error()
         options: dict[str, Any] = {
             "params" if method == "GET" else "data": {"appid": self.app_id, **arguments}
@@ -145,6 +148,11 @@ class SteamOrder(msgspec.Struct):
     items: tuple[_Item, ...] = ()
     steamid: int = 0
     timecreated: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+
+    @property
+    def is_from_game(self) -> bool:
+        """Whether a game server has placed this order, and it names a product."""
+        return bool(self.orderid and self.items)
 
     @property
     def buyer(self) -> str:
