@@ -96,16 +96,19 @@ class ConnectionCounts:
         An address may have twice the configured number of connections if the extra ones resume sessions: all
         players behind one address may arrive here when their gateway crashes.
         """
-        here = self._by_address.get(address, 0)
         per_address_limit = self._limits.connections_per_address
-        over = max(self.total - self._limits.connections, here - 2 * per_address_limit) + 1
-        if over > MAX_REFUSED_CONNECTIONS:
+        from_address = self._by_address.get(address, 0) + 1  # both counts include the new connection
+        total = self.total + 1
+        excess = max(total - self._limits.connections, from_address - 2 * per_address_limit)
+        if excess > MAX_REFUSED_CONNECTIONS:
             return Admission.DROPPED
-        self._by_address[address] = here + 1
-        self.total += 1
-        if over > 0:
+        self._by_address[address] = from_address
+        self.total = total
+        if excess > 0:
             return Admission.REFUSED
-        return Admission.ADMITTED if here < per_address_limit else Admission.RESUMES
+        if from_address > per_address_limit:
+            return Admission.RESUMES
+        return Admission.ADMITTED
 
     def release(self, address: str) -> None:
         """Remove a counted connection that has ended."""
@@ -126,10 +129,7 @@ class CountedClient:
     """One connection, counted against its client's address.
 
     All connections through a proxy share the proxy's address, so each is counted on its own until a PROXY
-    header or the headers of a WebSocket request identify the client. `has_header`: whether the connection
-    must begin with a PROXY header; if trusted proxies are configured, other peers need not send one.
-    `_is_crowded`: its address has too many connections. `_sender`: the socket's peer, or the address in the
-    PROXY header.
+    header or the headers of a WebSocket request identify the client.
     """
 
     __slots__ = ("_counts", "_is_crowded", "_is_known", "_key", "_peer", "_proxies", "_sender", "has_header")
@@ -145,24 +145,38 @@ class CountedClient:
     ) -> None:
         self._counts = counts
         self._proxies = proxies
-        self._peer = self._sender = peer
-        self.has_header = proxy_protocol and (not proxies or peer in proxies)
-        self._is_known = not self.has_header and peer not in proxies
+        self._sender = peer
+        """Who has sent the forwarding headers: the socket's peer, or the address in the PROXY header."""
+        self._peer = peer
+        """The client's address, as far as it is known."""
+        is_trusted_proxy = peer in proxies
+        may_be_proxy = is_trusted_proxy or not proxies  # without a list, every peer is taken for a proxy
+        self.has_header = proxy_protocol and may_be_proxy
+        """Whether the connection must begin with a PROXY header."""
+        self._is_known = not self.has_header and not is_trusted_proxy
+        """Whether `_peer` is final."""
         self._key = address_key(peer) if self._is_known else f"#{number}"
+        """Under which the connection is counted. It is empty once that was dropped or has ended."""
         self._is_crowded = False
+        """Whether the address has too many connections."""
 
     def admit(self) -> Admission:
         """Decide on the new connection. While its client is unknown, it is either dropped or admitted."""
-        entry = self._counts.admit(self._key)
-        if entry is Admission.DROPPED:
+        admission = self._counts.admit(self._key)
+        self._is_crowded = admission is Admission.RESUMES
+        if admission is Admission.DROPPED:
             self._key = ""
-        self._is_crowded = entry is Admission.RESUMES
-        return entry if self._is_known or entry is Admission.DROPPED else Admission.ADMITTED
+            return admission
+        if not self._is_known:
+            return Admission.ADMITTED  # `settle` decides again
+        return admission
 
     def proxied(self, address: str | None) -> Admission:
         """Use the address in a PROXY header. None means that the proxy itself is the client."""
         self._peer = self._sender = address or self._peer
-        return Admission.ADMITTED if self._peer in self._proxies else self.settle()
+        if self._peer in self._proxies:
+            return Admission.ADMITTED  # it is a chain of proxies, and a forwarding header may name the client
+        return self.settle()
 
     def forwarded(self, clients: Iterable[Sequence[str]]) -> Admission:
         """Use the forwarding headers of a WebSocket request; see `TrustedProxies.client`."""
@@ -177,7 +191,9 @@ class CountedClient:
         """
         address = address_key(self._proxies.client(self._sender, clients))
         is_proxied = bool(clients) and self._sender in self._proxies
-        return UNATTRIBUTED if is_proxied and not is_limited(address) else address
+        if is_proxied and not is_limited(address):
+            return UNATTRIBUTED
+        return address
 
     def is_unlisted_proxy(self, clients: Iterable[Sequence[str]]) -> bool:
         """Whether these forwarding headers name other clients, but come from a peer that is not trusted."""

@@ -60,7 +60,7 @@ class Anonymous:
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
         """The user named in `user`, else the player with the key in `token`, else a new guest."""
-        user = _named(message)
+        user = _claimed_user(message)
         if user is None or user == "":
             return UserIdentity(GUEST + self._nonce(), (GUEST_ROLE,))
         return UserIdentity(user_name(user, "bad_argument"))
@@ -80,7 +80,7 @@ class ByPlugin:
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
         """The user named in `user`, else the player with the key in `token`, with all fields as `proof`."""
-        user = user_name(_named(message), "unauthorized")
+        user = user_name(_claimed_user(message), "unauthorized")
         return UserIdentity(
             user, proof={name: value for name, value in message.items() if name not in ("msg", "id")}
         )
@@ -107,8 +107,10 @@ class OrAnyone:
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
         """See Authenticator."""
-        is_proved = any(value for name, value in message.items() if name not in ("msg", "id", "user"))
-        return (self._provider if is_proved else self._anonymous).identify(message, wall)
+        has_credentials = any(value for name, value in message.items() if name not in ("msg", "id", "user"))
+        if has_credentials:
+            return self._provider.identify(message, wall)
+        return self._anonymous.identify(message, wall)
 
 
 def authenticator(
@@ -129,7 +131,9 @@ def authenticator(
     return tokens(config, folder)
 
 
-def _named(message: Message) -> Value:
+def _claimed_user(message: Message) -> Value:
     """The user that a login names by itself, or by the key of a player."""
     user = message.get("user")
-    return player_of(message.get("token")) if user is None or user == "" else user
+    if user is None or user == "":
+        return player_of(message.get("token"))
+    return user

@@ -134,11 +134,14 @@ class RequestBatch:
         count = len(self._connections)
         if count <= BATCH_ITEMS and self.size <= BATCH_BYTES:
             return [(0, count)] if count else []
-        ranges, first, size = [], 0, 0
+        ranges = []
+        first = 0
+        size = 0
         for index, body in enumerate(self._bodies):
             if index > first and (index - first >= BATCH_ITEMS or size + len(body) > BATCH_BYTES):
                 ranges.append((first, index))
-                first, size = index, 0
+                first = index
+                size = 0
             size += len(body)
         return [*ranges, (first, count)]
 

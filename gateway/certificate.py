@@ -72,7 +72,8 @@ class Certificate:
             log.warning("tls.not_renewed", reason=str(error))
             self._not_renewed = f"The renewed TLS certificate is not used: {error}"
             return
-        self._version, self._not_renewed = version, ""
+        self._version = version
+        self._not_renewed = ""
         self._validity = self._read_validity()
         log.info("tls.renewed", file=str(self._config.tls_certificate_file))
 
@@ -94,7 +95,8 @@ class Certificate:
 
 def server_context(config: GatewayConfig) -> ssl.SSLContext | None:
     """The configured TLS certificate; None if there is none, ConfigError if it cannot be used."""
-    certificate, key = config.tls_certificate_file, config.tls_key_file
+    certificate = config.tls_certificate_file
+    key = config.tls_key_file
     if certificate is None or key is None:
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -33,16 +33,25 @@ from gateway.routing import home_of_user
 from gateway.worker_link import WorkerLink
 
 # looked up once for the message path: reading an enum member is slow in Python 3.11
-_REPLY, _EVENT, _VOLATILE = int(OutputKind.REPLY), int(OutputKind.EVENT), int(OutputKind.VOLATILE)
-_BOUND, _CLOSE, _CONFIRM = int(OutputKind.BOUND), int(OutputKind.CLOSE), int(OutputKind.CONFIRM)
-_OTHER_NAME, _STATE, _FRAME = int(OutputKind.OTHER_NAME), int(OutputKind.STATE), int(OutputKind.FRAME)
-_INPUT_METHODS, _RECEIVED = int(OutputKind.INPUT_METHODS), int(OutputKind.RECEIVED)
+_REPLY = int(OutputKind.REPLY)
+_EVENT = int(OutputKind.EVENT)
+_VOLATILE = int(OutputKind.VOLATILE)
+_BOUND = int(OutputKind.BOUND)
+_CLOSE = int(OutputKind.CLOSE)
+_CONFIRM = int(OutputKind.CONFIRM)
+_OTHER_NAME = int(OutputKind.OTHER_NAME)
+_STATE = int(OutputKind.STATE)
+_FRAME = int(OutputKind.FRAME)
+_INPUT_METHODS = int(OutputKind.INPUT_METHODS)
+_RECEIVED = int(OutputKind.RECEIVED)
 _DATAGRAM = int(OutputKind.DATAGRAM)
-_CALL, _HTTP = int(RequestKind.CALL), int(RequestKind.HTTP)
+_CALL = int(RequestKind.CALL)
+_HTTP = int(RequestKind.HTTP)
 _LOGGING_IN = ConnectionState.LOGGING_IN
 _NO_ACKS: dict[int, int] = {}
 
-_read_bound, _read_closing = record_reader(Bound), record_reader(Closing)
+_read_bound = record_reader(Bound)
+_read_closing = record_reader(Closing)
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1.0, burst=20)
 
@@ -165,7 +174,8 @@ class Distribution:
             return
         self._counts.payloads += 1
         self._counts.reply_times.observe(self._now - request[2])
-        kind, is_login = request[0], False
+        kind = request[0]
+        is_login = False
         if kind != _CALL:
             if kind == _HTTP:
                 if client.http is not None:
@@ -247,8 +257,10 @@ class Distribution:
     def _is_new(self, link: WorkerLink, number: int, message: Message) -> bool:
         """Whether a direct event has not been sent before; `n` counts the events of a session."""
         n = message.get("n")
-        session = self._session_of(link, number) if type(n) is int else None
-        if session is None or type(n) is not int:
+        if type(n) is not int:
+            return True
+        session = self._session_of(link, number)
+        if session is None:
             return True
         _, binding = session
         if n <= binding.last_event:
@@ -258,7 +270,8 @@ class Distribution:
         return True
 
     def _state(self, boot: int, targets: list[int], body: bytes) -> None:
-        update, plain = read_update(body), None
+        update = read_update(body)
+        plain = None
         acks = update.acks.get(boot, _NO_ACKS)
         for number in targets:
             writer = self._writers.get(number)

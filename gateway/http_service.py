@@ -81,8 +81,11 @@ class HttpService:
         self._dev_site = Site(page_files, config, SCRIPT + OVERLAY_SCRIPT) if page_files else None
         overlay_files = OverlayFiles(config.local.state_dir / config.cluster.name)
         self._overlay = OverlayService(gateway.loop, overlay_files, config.cluster.name)
-        self._settings, self._node = config.gateway, node
-        self._mirror = self._first_mirror = FileMirror(config, node) if joined and self._site else None
+        self._settings = config.gateway
+        self._node = node
+        self._mirror = FileMirror(config, node) if joined and self._site else None
+        self._first_mirror = self._mirror
+        """Only a mirror from the start can delay serving. One that `reconfigure` adds must not."""
         self._addresses = PageAddresses(config, node, joined=joined)
         self._certificate = certificate
         self._numbers = count(1)
@@ -106,7 +109,8 @@ class HttpService:
         self._settings = config.gateway
         if config.gateway.files is not None:
             self._site = Site(config.gateway.files, config)
-            self._mirror = self._mirror or FileMirror(config, self._node)
+            if self._mirror is None:
+                self._mirror = FileMirror(config, self._node)
         elif self._mirror is not None:
             self._mirror.close()
             self._site = self._mirror = self._first_mirror = None
@@ -190,7 +194,8 @@ class HttpService:
         origin = headers.get("Origin")
         if origin is None:
             return False
-        hosts, is_proxied = forwarded.hosts(headers), forwarded.is_proxied(headers)
+        hosts = forwarded.hosts(headers)
+        is_proxied = forwarded.is_proxied(headers)
         if not exchange.pages.include(origin, hosts, is_proxied=is_proxied):
             return True
         exchange.page = origin
@@ -230,7 +235,9 @@ class HttpService:
 
     def _call(self, exchange: Exchange) -> HttpCall:
         """The request for a worker, without the user. ClientError if it cannot be read."""
-        headers, method, path = exchange.plain_headers(), exchange.method, path_of(exchange.target)
+        headers = exchange.plain_headers()
+        method = exchange.method
+        path = path_of(exchange.target)
         if not path.startswith(CALLS):
             return HttpCall(
                 method="GET" if method == "HEAD" else method,
@@ -246,7 +253,8 @@ class HttpService:
 
     def _log_in(self, client: HttpClient, exchange: Exchange, call: HttpCall, until: float) -> None:
         """Authenticate the credentials of a request, if it has any, and forward it."""
-        gateway, authorization = self._gateway, call.headers.get("authorization", "")
+        gateway = self._gateway
+        authorization = call.headers.get("authorization", "")
         if client.exchange is not exchange:
             return
         if authorization:
@@ -265,11 +273,11 @@ class HttpService:
             except ClientError as error:  # the credentials may be meant for a plugin
                 call = replace(call, refusal=error.reason)
         groups = gateway.context.groups
-        home = (
-            home_of_connection(client.connection.number, groups)
-            if (login := call.identity()) is None
-            else home_of_user(login.user, groups)
-        )
+        login = call.identity()
+        if login is None:
+            home = home_of_connection(client.connection.number, groups)
+        else:
+            home = home_of_user(login.user, groups)
         self._send(client, exchange, call, home)
 
     def _send(self, client: HttpClient, exchange: Exchange, call: HttpCall, group: int) -> None:
@@ -284,15 +292,17 @@ class HttpService:
         exchange = client.exchange
         if exchange is None or exchange.call is None:
             return
-        call, elsewhere = exchange.call, reply.get("elsewhere")
+        call = exchange.call
+        elsewhere = reply.get("elsewhere")
         self._gateway.answered(client.connection)
         if "authorization" in call.headers:
             client.count_login(reply)
         if isinstance(elsewhere, int) and exchange.hops < MAX_HOPS:
             groups = self._gateway.context.groups
             if reply.get("other_name") and (login := call.identity()):
-                login = login.under_next_name()
-                call, elsewhere = replace(call, login=login.fields()), home_of_user(login.user, groups)
+                login = login.under_next_name()  # the user may be stored under another Unicode spelling
+                call = replace(call, login=login.fields())
+                elsewhere = home_of_user(login.user, groups)
             elif "partition" in reply:  # the worker may know a new group that has no link here yet
                 elsewhere = groups.of(object_id(int(str(reply["partition"])), 0))
             self._send(client, exchange, call, elsewhere)

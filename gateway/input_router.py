@@ -107,7 +107,8 @@ class InputRouter:
         if form is None:
             # This encoding has no input frames.
             return False
-        backlog, allowance = machine.backlog, machine.allowance
+        backlog = machine.backlog
+        allowance = machine.allowance
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1:
             allowance.refill(self._context.rates, now)
         taken = 0
@@ -153,7 +154,8 @@ class InputRouter:
         self, client: ClientProtocol, binding: Binding, form: FrameFormat, payload: bytes, now: float
     ) -> bool:
         """Forward a call as an input, if it can travel as one."""
-        pending, receipts = binding.pending, binding.receipts
+        pending = binding.pending
+        receipts = binding.receipts
         if pending and (next(iter(pending)) <= binding.barrier or len(pending) >= self._context.in_flight):
             # An input would overtake an unanswered call, such as the join of its room, or evade the limit on
             # requests in flight.
@@ -169,7 +171,9 @@ class InputRouter:
         room = arguments.pop("room", None)
         if type(room) is not str:
             return False
-        if not (0 < len(room) <= ROOM_NAME_CHARS and (room.isascii() or composed(room) == room)):
+        if not 0 < len(room) <= ROOM_NAME_CHARS:
+            return False
+        if not room.isascii() and composed(room) != room:
             return False
         link = self._routes.get(room) or self._route(room)
         period_s = link.input_methods.get(head.msg)

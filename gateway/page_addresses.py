@@ -53,32 +53,28 @@ class PageAddresses:
 
     def script(self, headers: Headers, *, is_dev_page: bool = False) -> bytes:
         """The script for a page whose browser has sent these headers."""
-        try:
-            page = urlsplit(f"//{headers.get('Host', '')}")
-            host, port = page.hostname or "", page.port
-        except ValueError:
-            host, port = "", None
-        ports = DEFAULT_PORTS if host and port is None else (port,)
-        own_ports = {endpoint.port for _, endpoint in self._gateways}
+        host, ports = _requested_address(headers)
         is_proxied = forwarded.is_proxied(headers)
-        is_direct = not is_proxied and not own_ports.isdisjoint(ports)
-        others = (
-            [self._address(node, endpoint, host) for node, endpoint in self._gateways] if is_direct else []
-        )
+        is_gateway_port = any(endpoint.port in ports for _, endpoint in self._gateways)
+        others = []
+        if is_gateway_port and not is_proxied:
+            others = [self._address(node, endpoint, host) for node, endpoint in self._gateways]
         script = SCRIPT % json.dumps([other for other in others if other])
-        if is_dev_page and not is_proxied and (addresses := self._dev_addresses(host)):
-            script += DEV_SCRIPT % json.dumps(addresses)
+        if is_dev_page and not is_proxied:
+            addresses = self._dev_addresses(host)
+            if addresses:
+                script += DEV_SCRIPT % json.dumps(addresses)
         return script.encode()
 
     def _dev_addresses(self, page: str) -> list[str]:
         """The gateways that a page of `dev` reaches from the host `page`; none if that may be a tunnel."""
         if not is_loopback(page) and not packed_address(page):
             return []
-        reachable = [
-            replace(gateway, host=page) if is_wildcard(gateway.host) else gateway
-            for _, gateway in self._gateways
-            if is_loopback(page) or not gateway.loopback
-        ]
+        reachable = []
+        for _, gateway in self._gateways:
+            if gateway.loopback and not is_loopback(page):
+                continue  # the browser may be on another machine
+            reachable.append(replace(gateway, host=page) if is_wildcard(gateway.host) else gateway)
         return [f"wss://{gateway}/" if self._has_tls else str(gateway) for gateway in reachable]
 
     def _address(self, node: str, gateway: Endpoint, page: str) -> tuple[str, int] | None:
@@ -94,7 +90,8 @@ class PageAddresses:
                 return "", gateway.port
         if host.endswith(KUBERNETES_DOMAIN) and not page.endswith(KUBERNETES_DOMAIN):
             return None
-        if packed_address(host) and ip_address(host).is_private and not _is_private(page):
+        is_page_private = is_loopback(page) or _is_private_address(page)
+        if _is_private_address(host) and not is_page_private:
             return None
         return host, gateway.port
 
@@ -115,5 +112,20 @@ def page_hosts(config: ClusterConfig) -> frozenset[str]:
     return frozenset((*map(str, endpoints), *without_port))
 
 
-def _is_private(host: str) -> bool:
-    return is_loopback(host) or bool(packed_address(host) and ip_address(host).is_private)
+def _requested_address(headers: Headers) -> tuple[str, tuple[int, ...]]:
+    """The name in the `Host` header and the ports that it can mean. Both are empty if it is invalid."""
+    try:
+        page = urlsplit(f"//{headers.get('Host', '')}")
+        host = page.hostname or ""
+        port = page.port
+    except ValueError:
+        return "", ()
+    if port is not None:
+        return host, (port,)
+    if host:
+        return host, DEFAULT_PORTS
+    return "", ()
+
+
+def _is_private_address(host: str) -> bool:
+    return packed_address(host) is not None and ip_address(host).is_private

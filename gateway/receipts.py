@@ -51,7 +51,8 @@ class PendingReceipts:
     def expect(self, client: ClientProtocol, binding: Binding, group: int, method: str, now: float) -> None:
         """Wait for the receipt of a call that was forwarded to this group as an input."""
         if not binding.receipts:
-            binding.receipts_group, binding.receipt_at = group, now
+            binding.receipts_group = group
+            binding.receipt_at = now
             self._waiting[binding.number] = client, binding
             if self._expiry_timer is None:
                 self._expiry_timer = self._loop.call_later(TIMEOUT_S, self._expire)
@@ -59,7 +60,8 @@ class PendingReceipts:
 
     def received(self, group: int, targets: list[int], body: bytes) -> None:
         """Handle a `RECEIVED` output of this group."""
-        now, holds = self._loop.time(), self._schedule.is_busy
+        now = self._loop.time()
+        holds = self._schedule.is_busy
         for number, receipt in zip(targets, _decode_receipts(body), strict=True):
             waiting = self._waiting.get(number)
             if waiting is None:
@@ -80,7 +82,9 @@ class PendingReceipts:
         for client, binding in list(self._waiting.values()):
             if now - binding.receipt_at >= TIMEOUT_S:
                 self.give_up(client, binding)
-        self._expiry_timer = self._loop.call_later(TIMEOUT_S, self._expire) if self._waiting else None
+        self._expiry_timer = None
+        if self._waiting:
+            self._expiry_timer = self._loop.call_later(TIMEOUT_S, self._expire)
 
     def give_up(self, client: ClientProtocol, binding: Binding) -> None:
         """Answer all calls of this client that wait for a receipt."""

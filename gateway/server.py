@@ -85,12 +85,10 @@ MIN_RATE_INTERVAL_S: Final = 0.5
 """Minimum interval over which the request rate is computed; shorter samples are too noisy."""
 
 # looked up once for the message path: reading an enum member is slow in Python 3.11
-_AVAILABLE, _UNAVAILABLE, _OVERLOADED, _LINK_OPEN = (
-    Availability.AVAILABLE,
-    Availability.UNAVAILABLE,
-    Availability.OVERLOADED,
-    LinkState.OPEN,
-)
+_AVAILABLE = Availability.AVAILABLE
+_UNAVAILABLE = Availability.UNAVAILABLE
+_OVERLOADED = Availability.OVERLOADED
+_LINK_OPEN = LinkState.OPEN
 
 log = telemetry.get_logger(__name__)
 
@@ -146,7 +144,8 @@ class Gateway:
         self.on_outdated: Callable[[], None] = lambda: None
         self._options = options
         self._service = Service(len(config.nodes) > 1, loop.time())
-        self._reported_requests, self._reported_at = 0, loop.time()
+        self._reported_requests = 0
+        self._reported_at = loop.time()
         self._utilization = Utilization(busy_clock(loop), loop.time())
         self.is_idle = False
         """Whether there was nothing new in the last report, and no problem."""
@@ -155,7 +154,8 @@ class Gateway:
         self._draining = False
         self._drain_s = config.gateway.drain_ms / 1000
         boot = int.from_bytes(os.urandom(7), "big") | 1
-        digest, self._settings = config.digest, settings_of(config.section_digests)
+        digest = config.digest
+        self._settings = settings_of(config.section_digests)
         self._links = [
             WorkerLink(group, options.name, boot, digest, loop.time(), may_pause=config.local.debug)
             for group in config.groups
@@ -252,7 +252,8 @@ class Gateway:
 
     def time_out_requests(self, client: ClientProtocol) -> None:
         """Answer requests that the worker has not answered for REPLY_TIMEOUT_S."""
-        binding, now = client.binding, self.loop.time()
+        binding = client.binding
+        now = self.loop.time()
         if binding is None or binding.group < 0:
             return
         link = self._links[binding.group]
@@ -305,12 +306,15 @@ class Gateway:
     @property
     def problem(self) -> str:
         """Why the health check fails, or ""."""
-        return "stopping" if self._draining else self._service.problem or self.http.starting
+        if self._draining:
+            return "stopping"
+        return self._service.problem or self.http.starting
 
     def links_changed(self) -> None:
         """Decide again whether this gateway serves clients."""
         missing = self._worker_links.missing
-        if self._service.update(missing, self.loop.time()) and not self._draining:
+        has_changed = self._service.update(missing, self.loop.time())
+        if has_changed and not self._draining:
             log.info("gateway.service", state=self._service.state.value, reason=self._service.reason)
             if self.refuses_clients:
                 self.loop.call_soon(self._drain_clients, list(self.clients.values()), ELSEWHERE)
@@ -345,9 +349,11 @@ class Gateway:
         """The report for the gossip process."""
         self.links_changed()
         total = self.counts.requests + self.inputs.forwarded
-        requests, now = total - self._reported_requests, self.loop.time()
+        requests = total - self._reported_requests
+        now = self.loop.time()
         rate = round(requests / max(MIN_RATE_INTERVAL_S, now - self._reported_at), 1)
-        self._reported_requests, self._reported_at = total, now
+        self._reported_requests = total
+        self._reported_at = now
         self.is_idle = self._service.is_settled and not (requests or self._options.joined)
         self._utilization.sample(now)
         return GatewayReport(
@@ -367,7 +373,8 @@ class Gateway:
 
     def _advice(self, now: float) -> list[str]:
         """The problems that an operator must fix so that all clients can connect and log in."""
-        wall, provider = datetime.now(UTC), self.context.authenticator
+        wall = datetime.now(UTC)
+        provider = self.context.authenticator
         keys_problem = provider.problem
         if keys_problem:
             provider.refresh(wall.timestamp())  # the problem may have been resolved

@@ -66,7 +66,9 @@ class Service:
 
     def advised(self, leave: str, now: float, *, at_once: bool = False) -> None:
         """Record the gossip process's reply to a report. `leave` and `at_once` are from GatewayAdvice."""
-        self._advice, self._at_once, self._advised_at = leave, at_once, now
+        self._advice = leave
+        self._at_once = at_once
+        self._advised_at = now
 
     def update(self, missing: Collection[int], now: float) -> bool:
         """Returns whether the state has changed. `missing`: the groups that are not reached now."""
@@ -74,24 +76,41 @@ class Service:
             blocked = now - self._updated_at
             self._advised_at += blocked
             self._differs_since += blocked
-        self._updated_at, self._missing = now, missing
-        reason, is_away = self._reason_to_leave(now), self.state is ServiceState.AWAY
-        if is_away and reason:
-            self.reason = reason
-        if is_away == bool(reason):
-            self._differs_since = inf
-            return not is_away and self._has_started(now)
-        self._differs_since = min(self._differs_since, now)
-        leave_delay_s = 0.0 if self._is_advised(now) and self._at_once else LEAVE_DELAY_S
-        wait = RETURN_S.delay(self._departures) if is_away else leave_delay_s
-        if now - self._differs_since < wait:
-            return False
+        self._updated_at = now
+        self._missing = missing
+        reason = self._reason_to_leave(now)
+        if self.state is ServiceState.AWAY:
+            return self._return_if_due(reason, now)
+        if reason:
+            return self._leave_if_due(reason, now)
         self._differs_since = inf
-        if is_away:
-            self._returned_at = now
-        else:
-            self._departures = 1 if now - self._returned_at >= STEADY_S else self._departures + 1
-        self.state, self.reason = ServiceState.SERVING if is_away else ServiceState.AWAY, reason
+        return self._start_if_ready(now)
+
+    def _leave_if_due(self, reason: str, now: float) -> bool:
+        self._differs_since = min(self._differs_since, now)
+        is_urgent = self._is_advised(now) and self._at_once
+        if not is_urgent and now - self._differs_since < LEAVE_DELAY_S:
+            return False
+        if now - self._returned_at >= STEADY_S:
+            self._departures = 0
+        self._departures += 1
+        self._differs_since = inf
+        self.state = ServiceState.AWAY
+        self.reason = reason
+        return True
+
+    def _return_if_due(self, reason: str, now: float) -> bool:
+        if reason:
+            self.reason = reason
+            self._differs_since = inf
+            return False
+        self._differs_since = min(self._differs_since, now)
+        if now - self._differs_since < RETURN_S.delay(self._departures):
+            return False
+        self._returned_at = now
+        self._differs_since = inf
+        self.state = ServiceState.SERVING
+        self.reason = ""
         return True
 
     @property
@@ -106,8 +125,10 @@ class Service:
             return f"starting: waiting for the workers of partition groups {list(self._missing)}"
         return self.reason
 
-    def _has_started(self, now: float) -> bool:
-        if self.state is not ServiceState.STARTING or (self._missing and now - self._started_at < START_S):
+    def _start_if_ready(self, now: float) -> bool:
+        if self.state is not ServiceState.STARTING:
+            return False
+        if self._missing and now - self._started_at < START_S:
             return False
         self.state = ServiceState.SERVING
         return True

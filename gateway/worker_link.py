@@ -93,7 +93,8 @@ class LinkState(Enum):
 
 
 # looked up once, because the message path reads them for every request
-_OPEN, _CLOSED = LinkState.OPEN, LinkState.CLOSED
+_OPEN = LinkState.OPEN
+_CLOSED = LinkState.CLOSED
 _INPUT = int(RequestKind.INPUT)
 
 
@@ -154,7 +155,7 @@ class WorkerLink:
         self._refused = 0  # consecutive attempts with the same route that failed
         self._last_op = 0  # op of the last outputs delivered
         self._overflowed = False
-        self._gone_notices: deque[tuple[int, int, float]] = deque()
+        self._gone_notices: deque[tuple[int, int, float]] = deque()  # (connection, sequence, time)
         self._to_rebind: deque[int] = deque()
         self._batch = RequestBatch()
         self._out: list[LinkEffect] = []
@@ -175,7 +176,8 @@ class WorkerLink:
         An open link is kept if only the state of its route has changed: a worker whose gossip process has
         crashed still serves.
         """
-        known, self.route = self.route, entry
+        known = self.route
+        self.route = entry
         same = known is not None and rank(known) == rank(entry) and known.endpoint == entry.endpoint
         if not same:
             self._routed_at = now
@@ -220,7 +222,10 @@ class WorkerLink:
         """Whether the group has no worker, or this gateway cannot reach it."""
         if self.route is None or self.route.state != "ready":
             return True  # also if the link is open: without a majority a worker answers nothing
-        return self.state is not _OPEN and not (self._was_open and now - self._routed_at < HANG_S)
+        if self.state is _OPEN:
+            return False
+        may_still_open = self._was_open and now - self._routed_at < HANG_S
+        return not may_still_open
 
     @property
     def is_idle(self) -> bool:
@@ -316,7 +321,8 @@ class WorkerLink:
 
     def add_requests(self, binding: Binding, items: list[tuple[int, bytes]], now: float) -> None:
         """Add requests of a connection, as (kind, body). Each is kept until it is answered."""
-        sequence, pending = binding.sequence, binding.pending
+        sequence = binding.sequence
+        pending = binding.pending
         # During a failover, or until the new stream has announced this connection, requests are only kept.
         # `_rebind` sends them after the announcement.
         batch = self._batch if binding.link_attempt == self.attempt and self.state is _OPEN else None
@@ -330,7 +336,8 @@ class WorkerLink:
 
     def add_input(self, binding: Binding, body: bytes) -> bool:
         """Add an input of a connection of any group, without keeping it. False: it was dropped."""
-        batch, sender = self._batch, self._duplex.sender
+        batch = self._batch
+        sender = self._duplex.sender
         if (
             self.state is not _OPEN
             or batch.size + sender.unacknowledged_bytes >= INPUT_BACKLOG_BYTES
@@ -412,7 +419,8 @@ class WorkerLink:
         self.unanswered_bytes -= size
         other.bindings[binding.number] = binding
         other.unanswered_bytes += size
-        binding.group, binding.link_attempt = other.group, 0
+        binding.group = other.group
+        binding.link_attempt = 0
         other._to_rebind.append(binding.number)
 
     def expire(self, now: float) -> list[tuple[Binding, list[Pending]]]:
@@ -472,7 +480,8 @@ class WorkerLink:
             batch, self._batch = self._batch, RequestBatch()
             for first, after in batch.parts():
                 make = partial(batch.requests, first, after, self._grant)
-                self._overflowed |= not self._duplex.send(make, now)
+                if not self._duplex.send(make, now):
+                    self._overflowed = True  # the next tick reconnects, which resends the unanswered requests
         return self._effects()
 
     @property

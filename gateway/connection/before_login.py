@@ -163,7 +163,7 @@ def _login(
     greeting: Greeting,
 ) -> FirstRequests:
     if message is not None and identity.proof is not None:
-        message = _head(message)
+        message = _head(message)  # its other fields are credentials, which travel only as `proof`
     digest = context.secrets.digest(number)
     login = replace(
         login_of(identity, address),
@@ -222,6 +222,7 @@ def _resume(
         "encoding": int(encoding),
         "address": address,
         "message": _head(message),
-        **({"build": build} if build else {}),
     }
+    if build:
+        body["build"] = build
     return FirstRequests(group, [(RequestKind.RESUME, pack(body))], begins_session=True)

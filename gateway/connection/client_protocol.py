@@ -225,10 +225,13 @@ class ClientProtocol(asyncio.Protocol):
         machine = self.machine
         if machine.ignores_input:
             self.stop_polling()
-            if self._deferred_close is not None and not self._reader.receive_acks(data, now):
-                self.close(self._deferred_close)
+            if self._deferred_close is not None:
+                keeps_waiting = self._reader.receive_acks(data, now)
+                if not keeps_waiting:
+                    self.close(self._deferred_close)
             return
-        is_streaming, self.received_at = now - self.received_at < SILENCE_S, now
+        is_streaming = now - self.received_at < SILENCE_S
+        self.received_at = now
         self._reader.receive(data, now)
         had_only_inputs = self._process(now)
         if machine.uses_padding:
@@ -291,27 +294,28 @@ class ClientProtocol(asyncio.Protocol):
     def polled(self, data: bytes, now: float) -> None:
         """Process what `poll` has returned."""
         try:
-            machine, binding = self.machine, self.binding
+            machine = self.machine
+            binding = self.binding
             if not data or binding is None or machine.ignores_input:
                 self.stop_polling()  # the transport reads the end of a stream again, and reports it
                 return
             writer = self.writer
-            if (
-                not writer.is_direct
-                or writer.is_blocked
-                or (payloads := self._framer.messages(data, now)) is None
-            ):
+            payloads = None
+            if writer.is_direct and not writer.is_blocked:
+                payloads = self._framer.messages(data, now)
+            if payloads is None:
                 self._received(data, now)
                 return
             # A shortcut for nearly all reads: the invariant makes most steps of `_received` unnecessary.
             self.received_at = now
             machine.allowance.bytes -= len(data)
             machine.backlog += payloads
-            if not (
-                self._gateway.inputs.take(self, binding, now)
-                and binding.cycle is self._cycle
-                and machine.allowance.bytes >= 0
-                and self._framer.pending_since is None
+            had_only_inputs = self._gateway.inputs.take(self, binding, now)
+            if (
+                not had_only_inputs
+                or binding.cycle is not self._cycle  # another cycle must poll the socket, or none
+                or machine.allowance.bytes < 0  # the client is over its rate
+                or self._framer.pending_since is not None  # a message is incomplete
             ):
                 self._received(b"", now)
         except Exception:
@@ -339,7 +343,9 @@ class ClientProtocol(asyncio.Protocol):
 
     def _process(self, now: float) -> bool:
         """Process the backlog. True if it consisted of inputs, and nothing else is left to do."""
-        machine, gateway, binding = self.machine, self._gateway, self.binding
+        machine = self.machine
+        gateway = self._gateway
+        binding = self.binding
         if (
             self.writer.is_blocked
             and self.writer.unsent_bytes > gateway.context.limits.unsent_bytes // UNREAD_SHARE
@@ -350,17 +356,12 @@ class ClientProtocol(asyncio.Protocol):
             # the client is over its rate: new messages wait until the pause ends
             self._set_reading(False, now)
             return False
-        if (
-            gateway.inputs.methods  # games without inputs skip this step
-            and machine.state is _BOUND
-            and machine.backlog
-            and binding is not None
-            and gateway.inputs.take(self, binding, now)
-            and machine.allowance.bytes >= 0
-            and self._reading
-            and not (self._reader.buffered or machine.ignores_input)
-        ):
-            return True
+        # Games without input methods skip this step.
+        if gateway.inputs.methods and machine.state is _BOUND and machine.backlog and binding is not None:
+            had_only_inputs = gateway.inputs.take(self, binding, now)
+            needs_machine = machine.allowance.bytes < 0 or machine.ignores_input  # to pause, or to close
+            if had_only_inputs and not needs_machine and self._reading and not self._reader.buffered:
+                return True
         in_flight = len(binding.pending) + len(binding.receipts) if binding is not None else 0
         effects = machine.process(gateway.context, now, in_flight, gateway.worker_availability(binding))
         if len(effects) == 1 and type(effects[0]) is Forward and effects[0].items:
@@ -457,7 +458,10 @@ class ClientProtocol(asyncio.Protocol):
         now = self._gateway.loop.time()
         self._abort_at = now + CLOSE_TIMEOUT_S
         self._check_at(self._abort_at)
-        if can_wait and self.writer.window is not None and self._reader.receive_acks(b"", now):
+        must_wait = False
+        if can_wait and self.writer.window is not None:
+            must_wait = self._reader.receive_acks(b"", now)
+        if must_wait:
             self._deferred_close = effect
             self._gateway.writers.pop(self.number, None)  # no further broadcasts
             self._set_reading(True, now)

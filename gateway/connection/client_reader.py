@@ -117,7 +117,8 @@ class ClientReader:
 
     def feed_buffered(self, now: float) -> None:
         """Handle the next slice of `buffered`."""
-        data, self.buffered = self.buffered[:SLICE_BYTES], self.buffered[SLICE_BYTES:]
+        data = self.buffered[:SLICE_BYTES]
+        self.buffered = self.buffered[SLICE_BYTES:]
         if not self._machine.ignores_input:
             self._feed(data, now)
         self._check_tls_eof()
@@ -133,10 +134,12 @@ class ClientReader:
             return False
         if data and self._tls is not None:
             data = self._decrypt(data)
-        data, self.buffered = self.buffered + data, b""
-        for event in self._framer.feed(data, now) if data else ():
-            if type(event) is Frames:
-                self._writer.take_acks(event.payloads)
+        data = self.buffered + data
+        self.buffered = b""
+        if data:
+            for event in self._framer.feed(data, now):
+                if type(event) is Frames:
+                    self._writer.take_acks(event.payloads)
         return self._writer.window.is_full and self._framer.takes_frames
 
     def _check_tls_eof(self) -> None:
@@ -213,7 +216,8 @@ class ClientReader:
         context = self._gateway.tls_context
         assert context is not None, "the framer detects TLS only where it is configured"
         self._tls = TlsChannel(context)
-        received, self.buffered = received + self.buffered, b""
+        received = received + self.buffered
+        self.buffered = b""
         self._writer.start_tls(self._tls)
         self._framer.start_tls(self._gateway.problem)
         plain = self._decrypt(received)

@@ -36,7 +36,8 @@ TOO_SLOW: Final = CloseConnection(
 )
 """Closes the connection of a client that does not read. The reason follows the unread output."""
 
-_JSON, _MSGPACK = Encoding.JSON, Encoding.MSGPACK
+_JSON = Encoding.JSON
+_MSGPACK = Encoding.MSGPACK
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1.0, burst=20)
 
@@ -252,7 +253,9 @@ class ClientWriter:
             self._write_soon(data)
         elif not self._transport.is_closing():
             if self._queue is not None:
-                data, self._queue, self._is_held = b"".join([*self._queue, data]), None, False
+                data = b"".join([*self._queue, data])
+                self._queue = None
+                self._is_held = False
             self.sent_at = self._gateway.loop.time()
             self._transport.write(data)
             if self.is_blocked:
@@ -272,7 +275,8 @@ class ClientWriter:
         if self._queue is not None and not self._is_held:
             self.send_broadcast(reply)
             return False
-        self._queue, self._is_held = self._queue or [], False
+        self._queue = self._queue or []
+        self._is_held = False
         self.send_broadcast(reply)
         self._is_held = True
         return True
@@ -285,8 +289,11 @@ class ClientWriter:
 
     def flush(self) -> None:
         """Write everything that is queued."""
-        queue, self._queue, self._is_held = self._queue, None, False
-        was_blocked, held = self.is_blocked, 0
+        queue = self._queue
+        self._queue = None
+        self._is_held = False
+        was_blocked = self.is_blocked
+        held = 0
         if self.window is not None:
             held = self.window.held_bytes
             self.is_blocked = was_blocked or held > 0

@@ -52,24 +52,35 @@ class CompactTables:
         """Return whether this update of a room must be plain, and if so, count it as sent."""
         if now < self._full_time_due:
             return False
-        table = self._tables.get(room) or self._add(room)
-        if is_due := now >= table.full_time_due:
-            table.full_time_due = now + FULL_TIME_INTERVAL_S
-        return is_due
+        table = self._tables.get(room)
+        if table is None:
+            table = self._add(room)
+        if now < table.full_time_due:
+            return False
+        table.full_time_due = now + FULL_TIME_INTERVAL_S
+        return True
 
     def payload(self, update: StateUpdate, ack: int) -> bytes:
         """The message for this client, which must receive it. `ack`: 0 for none."""
         compact = update.compact
-        table = self._tables.get(update.room) or self._add(update.room)
+        table = self._tables.get(update.room)
+        if table is None:
+            table = self._add(update.room)
         # The first byte of a short MessagePack array is 0x90 plus its length, so an item can be added without
         # packing the update again.
-        header, tail = compact[0] + 1, b""
-        if table.last != update.names and (names := self._missing_names(table, update)):
-            # The names are the fifth item. An update without a fourth gets an empty array there.
-            header, tail = 0x95, (b"\x90" if header == 0x93 else b"") + pack_record(names)
+        header = compact[0] + 1  # for the room's number
+        tail = b""
+        if table.last != update.names:
+            names = self._missing_names(table, update)
+            if names:
+                # The names are the fifth item. An update without a fourth gets an empty array there.
+                tail = pack_record(names)
+                if header == 0x93:
+                    tail = b"\x90" + tail
+                header = 0x95
         if not ack:
             return b"%c%c%b%b" % (header, table.number, compact[1:], tail)
-        if ack < 0x80:
+        if ack < 0x80:  # MessagePack's positive fixint, followed by uint 8 and uint 16
             packed_ack = b"%c" % ack
         elif ack < 0x100:
             packed_ack = b"\xcc%c" % ack
@@ -83,11 +94,16 @@ class CompactTables:
         """Reset a room's table before a snapshot: the client may have dropped it when it left the room."""
         table = self._tables.get(room)
         if table is not None:
-            table.names, table.last = {}, b""
+            table.names = {}
+            table.last = b""
 
     def _add(self, room: str) -> _Table:
         tables = self._tables
-        number = len(tables) + 1 if len(tables) < MAX_ROOMS else tables.pop(next(iter(tables))).number
+        if len(tables) < MAX_ROOMS:
+            number = len(tables) + 1
+        else:
+            oldest = next(iter(tables))
+            number = tables.pop(oldest).number
         table = tables[room] = _Table(number)
         return table
 
@@ -95,7 +111,8 @@ class CompactTables:
     def _missing_names(table: _Table, update: StateUpdate) -> dict[int, str]:
         """Add an update's names to the table, and return those that the client must be sent."""
         used: dict[int, str] = _read_names(update.names)
-        known, table.last = table.names, update.names
+        known = table.names
+        table.last = update.names
         if known and used.items() <= known.items():
             return {}
         missing = {number: name for number, name in used.items() if known.get(number) != name}

@@ -107,11 +107,14 @@ _CLOSE_CODES: Final = {"too_large": CloseCode.TOO_LARGE, "overloaded": CloseCode
 
 
 # Looked up once: in Python 3.11 reading an enum member costs as much as decoding a small message.
-_OPEN, _CLOSED, _AVAILABLE = ConnectionState.OPEN, ConnectionState.CLOSED, Availability.AVAILABLE
+_OPEN = ConnectionState.OPEN
+_CLOSED = ConnectionState.CLOSED
+_AVAILABLE = Availability.AVAILABLE
 _PING: Message = {"msg": "ping"}
 """Sent by idle client libraries. The gateway answers it, so that workers and leases can stay quiescent."""
 
-_CALL, _REJECTED = int(RequestKind.CALL), int(RequestKind.REJECTED)
+_CALL = int(RequestKind.CALL)
+_REJECTED = int(RequestKind.REJECTED)
 
 
 class HalfClosed:
@@ -274,10 +277,13 @@ class ConnectionMachine:
         `in_flight`: unanswered requests of this connection. `worker`: whether its worker can take
         requests.
         """
-        allowance, backlog = self.allowance, self.backlog
+        allowance = self.allowance
+        backlog = self.backlog
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1 or allowance.bytes < 0:
             allowance.refill(context.rates, now)
-        index, waiting, undecided = 0, False, False
+        index = 0
+        waiting = False
+        undecided = False
         end = min(len(backlog), FRAMES_PER_TURN)
         while index < end and self.state is not _CLOSED:
             received = backlog[index]
@@ -288,9 +294,8 @@ class ConnectionMachine:
                     break
                 # The client has pipelined this behind an HTTP request or a `methods` call, whose reply must
                 # be sent first.
-                if self.is_answering or (
-                    self.state is _OPEN and in_flight and not isinstance(received, (Send, Close))
-                ):
+                follows_call = self.state is _OPEN and in_flight and not isinstance(received, (Send, Close))
+                if self.is_answering or follows_call:
                     waiting = True
                     break
                 in_flight += self._handle_event(received)
@@ -298,7 +303,8 @@ class ConnectionMachine:
             elif allowance.messages < 1:
                 break
             elif self.state is _OPEN:
-                if (form := FORMATS.get(self.encoding)) is not None and form.is_padding(received):
+                form = FORMATS.get(self.encoding)
+                if form is not None and form.is_padding(received):
                     index += 1
                     continue
                 if in_flight:
@@ -334,22 +340,26 @@ class ConnectionMachine:
         Returns the next index in the backlog, the number of requests in flight, and whether the next message
         is a login that cannot be verified yet.
         """
-        backlog, limits, encoding = self.backlog, context.limits, self.encoding
+        backlog = self.backlog
+        limits = context.limits
+        encoding = self.encoding
         assert encoding is not None
         form = FORMATS.get(encoding)
-        bound = 0 if worker is Availability.OVERLOADED else context.in_flight
-        left, size, items = self.allowance.messages, 0, self._out.requests()
-        while index < end and left >= 1 and size < BYTES_PER_TURN:
+        max_in_flight = 0 if worker is Availability.OVERLOADED else context.in_flight
+        tokens = self.allowance.messages
+        size = 0
+        items = self._out.requests()
+        while index < end and tokens >= 1 and size < BYTES_PER_TURN:
             payload = backlog[index]
-            if type(payload) is not bytes or (in_flight >= bound and worker is _AVAILABLE):
+            if type(payload) is not bytes or (in_flight >= max_in_flight and worker is _AVAILABLE):
                 break
-            left -= 1
+            tokens -= 1
             index += 1
             size += len(payload)
             try:
                 if form is not None and payload[:1] in form.list_starts:
                     if form.is_padding(payload):
-                        left += 1
+                        tokens += 1
                     else:
                         self._out.add(ForwardInput(form.read_input(payload), payload))
                         items = self._out.requests()
@@ -359,16 +369,16 @@ class ConnectionMachine:
                     # The connection has a session already, so the client is renewing its token.
                     message = prepare_relogin(message, self.address, context)
             except ClientError as error:
-                in_flight += self._refuse(read_head(encoding, payload), error, in_flight < bound)
+                in_flight += self._refuse(read_head(encoding, payload), error, in_flight < max_in_flight)
                 continue
             except Undecided:
                 # The token's signing key is being fetched. The login stays in the backlog, uncharged.
-                self.allowance.messages = left + 1
+                self.allowance.messages = tokens + 1
                 return index - 1, in_flight, True
             if not in_flight and message == _PING and worker is _AVAILABLE:
                 # No earlier reply is outstanding, so answering here keeps the order.
                 self._out.send(replies.ping(message))
-            elif in_flight < bound:
+            elif in_flight < max_in_flight:
                 items.append((_CALL, pack(message)))
                 in_flight += 1
             else:
@@ -377,7 +387,7 @@ class ConnectionMachine:
                         message, overloaded("the worker of this session has too many unanswered requests")
                     )
                 )
-        self.allowance.messages = left
+        self.allowance.messages = tokens
         return index, in_flight, False
 
     def _schedule(self, context: GatewayContext, in_flight: int, waiting: bool, pause: float) -> None:
@@ -491,8 +501,10 @@ class ConnectionMachine:
             waiting_s = replies.integer_argument(message, "waiting_ms", 0) / 1000
             self.waiting_s = min(max(waiting_s, MIN_WAITING_S), REPLY_TIMEOUT_S)
         unread_bytes = replies.integer_argument(message, "unread_bytes", 0)
-        short, compact = message.get("short") is True, message.get("compact") is True
-        numbers, parts = message.get("numbers") is True, message.get("parts") is True
+        short = message.get("short") is True
+        compact = message.get("compact") is True
+        numbers = message.get("numbers") is True
+        parts = message.get("parts") is True
         if numbers or short or compact or parts or unread_bytes > 0:
             self._out.add(Deliver(numbers, unread_bytes, short, compact, parts))
 
@@ -522,8 +534,9 @@ class ConnectionMachine:
         if is_logging_in and is_served and not self.is_draining:
             # The login is queued at the worker, and another gateway could only queue it again.
             self._login_served_at = now
-            self._has_login_waited = now - oldest >= CLOSE_GRACE_S
-            if self._greeting.line and not self._is_in_line and now - oldest >= IN_LINE_AFTER_S:
+            waited_s = now - oldest
+            self._has_login_waited = waited_s >= CLOSE_GRACE_S
+            if self._greeting.line and not self._is_in_line and waited_s >= IN_LINE_AFTER_S:
                 self._is_in_line = True
                 sent = -inf  # the client must learn now that keepalives become rare
         if not self._has_sent_close:
@@ -587,20 +600,23 @@ class ConnectionMachine:
         """Whether the client should keep waiting for a reply. If its login reaches no worker, it should try
         another gateway.
         """
-        return oldest != inf and (
-            self.state is ConnectionState.BOUND or now - oldest < LOGIN_KEEPALIVE_TIMEOUT_S
-        )
+        if oldest == inf:
+            return False
+        return self.state is ConnectionState.BOUND or now - oldest < LOGIN_KEEPALIVE_TIMEOUT_S
 
     def _time_out(self, reason: str, refusal: Refuse | None) -> None:
         head: Message = {}
         if refusal is not None:
-            head, reason = self._head_of_unfinished(refusal.data), refusal.reason
+            head = self._head_of_unfinished(refusal.data)
+            reason = refusal.reason
         if self.encoding is not None:
             self._out.send(replies.error_reply(head, ClientError("timeout", reason)))
         self._close(CloseConnection(CloseCode.POLICY, reason, send_goodbye=False))
 
     def _head_of_unfinished(self, data: bytes) -> Message:
-        return read_head(self.encoding, data, is_whole=False) if self.encoding is not None and data else {}
+        if self.encoding is None or not data:
+            return {}
+        return read_head(self.encoding, data, is_whole=False)
 
     def _close(self, effect: CloseConnection) -> None:
         if self.state is not _CLOSED:

@@ -38,7 +38,8 @@ VALUE_BYTES: Final = 128
 MAX_KEPT_EVENTS: Final = 256
 """How many of a zone's latest events are kept for a blocked client."""
 
-_JSON, _MSGPACK = Encoding.JSON, Encoding.MSGPACK
+_JSON = Encoding.JSON
+_MSGPACK = Encoding.MSGPACK
 _decode = Decoder().decode
 
 
@@ -70,7 +71,9 @@ class Broadcast:
         """
         if self._change is None:
             head = dict(self.message)
-            listed, gone, values = head.pop("changes", None), head.pop("gone", []), head.pop("set", {})
+            listed = head.pop("changes", None)
+            gone = head.pop("gone", [])
+            values = head.pop("set", {})
             if isinstance(listed, list):
                 values = {
                     f"{entry.get('from')!s}\0{entry.get('key')!s}": [entry]
@@ -168,7 +171,10 @@ class _MissedChanges(MergedDelta):
         """One message; or several of limited size with volatile values, the first of which has the `all`."""
         if self.head["msg"] == "room.shared":
             tiles = [_decode(patch) for chunk in self._patches.values() for patch in chunk.values()]
-            return [self.head | self.difference | ({"tiles": tiles} if tiles else {})]
+            message = self.head | self.difference
+            if tiles:
+                message["tiles"] = tiles
+            return [message]
         parts: list[list[Value]] = [[]]
         left = ROOM_STATE_BYTES
         values: Any = self.difference.get("set", {})
@@ -179,8 +185,10 @@ class _MissedChanges(MergedDelta):
                 left = ROOM_STATE_BYTES
             parts[-1].append(change)
             left -= size
-        rest = {name: value for name, value in self.head.items() if name != "all"}
-        return [{**(rest if index else self.head), "changes": part} for index, part in enumerate(parts)]
+        messages: list[Message] = [{**self.head, "changes": part} for part in parts]
+        for later in messages[1:]:
+            later.pop("all", None)
+        return messages
 
 
 class LatestChanges:
@@ -209,7 +217,8 @@ class LatestChanges:
         if ack:
             missed.head["ack"] = ack
         missed.add(change)
-        self._kept_bytes += size + missed.add_tiles(head)
+        tile_bytes = missed.add_tiles(head)
+        self._kept_bytes += size + tile_bytes
         if self._kept_bytes > BURST_BYTES + RECOUNT_BYTES:
             self._kept_bytes = self._size_of_kept()
             if self._kept_bytes > BURST_BYTES:
@@ -227,7 +236,9 @@ class LatestChanges:
 
     def take(self) -> list[Message]:
         """Remove and return the kept changes, as messages."""
-        missed, self._missed, self._kept_bytes = self._missed, {}, 0
+        missed = self._missed
+        self._missed = {}
+        self._kept_bytes = 0
         return [message for changes in missed.values() for message in changes.messages()]
 
     def check_invariants(self) -> None:

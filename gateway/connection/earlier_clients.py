@@ -21,15 +21,20 @@ def with_names(message: Message) -> Message:
     """The message with invalid keys replaced; the same object if it has none."""
     renamed = _named(message)
     if message.get("msg") in ("room.shared", "session.shared"):  # their paths consist of keys, too
-        gone, splices = message.get("gone"), message.get("splice")
+        gone = message.get("gone")
+        splices = message.get("splice")
         if isinstance(gone, list):
             renamed["gone"] = [_path(path) for path in gone]
         if isinstance(splices, list):
-            renamed["splice"] = [
-                [_path(splice[0]), *_named(splice[1:])] if isinstance(splice, list) and splice else splice
-                for splice in splices
-            ]
+            renamed["splice"] = [_splice(splice) for splice in splices]
     return renamed if renamed != message else message
+
+
+def _splice(splice: Value) -> Value:
+    if not isinstance(splice, list) or not splice:
+        return splice
+    path, *change = splice
+    return [_path(path), *_named(change)]
 
 
 def _path(path: Value) -> Value:
@@ -49,6 +54,7 @@ def _name_for(key: str) -> str:
     """The key if it is a valid name, otherwise a derived one. A key that looks like a derived name is
     replaced too, to prevent collisions.
     """
-    if is_name(key) and not (len(key) == _DERIVED_NAME_CHARS and key.startswith("_.")):
+    looks_derived = len(key) == _DERIVED_NAME_CHARS and key.startswith("_.")
+    if is_name(key) and not looks_derived:
         return key
     return f"_.{blake2b(key.encode(), digest_size=(_DERIVED_NAME_CHARS - 2) // 2).hexdigest()}"

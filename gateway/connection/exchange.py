@@ -99,7 +99,8 @@ class Exchange:
                     self.is_complete = True
                     return b""
         except h11.RemoteProtocolError as error:
-            status, reason = HTTPStatus(error.error_status_hint), f"This is not a valid request: {error}"
+            status = HTTPStatus(error.error_status_hint)
+            reason = f"This is not a valid request: {error}"
             raise Refusal(status, reason) from None
         if connection.they_are_waiting_for_100_continue:
             go_on = h11.InformationalResponse(status_code=100, headers=[], reason="Continue")
@@ -177,7 +178,8 @@ def _check_head(request: h11.Request) -> None:
     headers = dict(request.headers)
     if not request.http_version.startswith(b"1."):
         raise Refusal(HTTPStatus.HTTP_VERSION_NOT_SUPPORTED, "Only HTTP/1.1 and HTTP/1.0 are supported.")
-    if b"transfer-encoding" in headers and (b"content-length" in headers or request.http_version == b"1.0"):
+    has_other_framing = b"content-length" in headers or request.http_version == b"1.0"
+    if b"transfer-encoding" in headers and has_other_framing:
         # A proxy could use the other length, and take the rest of the body for a request (RFC 9112, 6.1).
         problem = "Transfer-Encoding cannot be combined with Content-Length or HTTP/1.0"
     elif not (request.target.startswith(b"/") or (request.method, request.target) == (b"OPTIONS", b"*")):

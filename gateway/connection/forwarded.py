@@ -49,7 +49,9 @@ def unlisted(proxy: str) -> str:
 
 def is_same(first: str, second: str) -> bool:
     """Whether two strings denote the same IP address, allowing for IPv4-mapped IPv6 addresses."""
-    return first == second or (packed_address(first) is not None and _ip(first) == _ip(second))
+    if first == second:
+        return True
+    return packed_address(first) is not None and _ip(first) == _ip(second)
 
 
 class TrustedProxies:
@@ -75,10 +77,15 @@ class TrustedProxies:
         different clients, none of them counts.
         """
         candidates = {self._nearest(peer, nodes) for nodes in headers}
-        untrusted = {address for address in candidates if address not in self} or candidates
-        return untrusted.pop() if len(untrusted) == 1 else peer
+        untrusted = {address for address in candidates if address not in self}
+        if untrusted:  # a header that names only proxies does not contradict one that names a client
+            candidates = untrusted
+        if len(candidates) != 1:
+            return peer
+        return candidates.pop()
 
     def _nearest(self, peer: str, nodes: Sequence[str]) -> str:
+        """Follow one header's addresses back from `peer`, as long as a trusted proxy has added each."""
         for node in reversed(nodes):
             address = address_of(node)
             if peer not in self or not address:
@@ -118,4 +125,6 @@ def _ip(address: str) -> IPv4Address | IPv6Address | None:
         ip = ip_address(address)
     except ValueError:
         return None
-    return ip.ipv4_mapped or ip if isinstance(ip, IPv6Address) else ip
+    if isinstance(ip, IPv6Address) and ip.ipv4_mapped is not None:
+        return ip.ipv4_mapped
+    return ip

@@ -90,7 +90,9 @@ class _Stage(Enum):
     CLOSED = "closed"
 
 
-_STREAM, _WEBSOCKET = _Stage.STREAM, _Stage.WEBSOCKET  # looked up once: nearly every read uses them
+# looked up once: nearly every read uses them
+_STREAM = _Stage.STREAM
+_WEBSOCKET = _Stage.WEBSOCKET
 
 
 class Framer:
@@ -135,7 +137,8 @@ class Framer:
         self.problem = problem
         self._client = client
         has_header = settings.proxy_protocol
-        self._is_local = local and not (has_header and not client)
+        is_from_proxy = has_header and not client
+        self._is_local = local and not is_from_proxy
         self._lacks_header = False  # this can only be a health check
         self._stage = _Stage.PROXY if has_header else _Stage.STREAM
         self._stream = ByteStream(settings.limits.login_message_bytes)
@@ -276,9 +279,9 @@ class Framer:
         self.pending_since = None
         if refusal is not None:
             return [refusal]
-        return (
-            [Close(CloseCode.UNSUPPORTED, "the connection ended before a message began")] if is_begun else []
-        )
+        if is_begun:
+            return [Close(CloseCode.UNSUPPORTED, "the connection ended before a message began")]
+        return []
 
     def send(self, payloads: list[bytes]) -> bytes:
         """Frame encoded messages for one write. Empty while the encoding is unknown."""
@@ -369,9 +372,11 @@ class Framer:
         if end < 0:
             return b""
         end += len(http.HEAD_END)
-        head, rest = http.in_origin_form(bytes(self._head[:end])), bytes(self._head[end:])
+        head = http.in_origin_form(bytes(self._head[:end]))
+        rest = bytes(self._head[end:])
         self._head = bytearray()
-        settings, handshake = self._settings, None
+        settings = self._settings
+        handshake = None
         pages = Pages(settings.allowed_origins, self._is_local, settings.gateways, settings.is_dev_page)
         if head.startswith(http.WITH_HEAD_ONLY):
             handshake = websocket.handshake(head, self._stream.limit, pages, self.problem)
@@ -383,13 +388,13 @@ class Framer:
         elif socket is not None:
             self._websocket = socket
             self._stage = _Stage.WEBSOCKET
-            events += [*answer, *socket.begin(), *(socket.feed(rest) if rest else ())]
+            events += [*answer, *socket.begin()]
+            if rest:
+                events += socket.feed(rest)
         else:
             method = head.partition(b" ")[0].decode("latin-1")
-            self._exchange, self._stage = (
-                Exchange(method, settings.limits.message_bytes, pages),
-                _Stage.REQUEST,
-            )
+            self._exchange = Exchange(method, settings.limits.message_bytes, pages)
+            self._stage = _Stage.REQUEST
             events.append(RequestStarted())
             return head + rest
         return b""
@@ -405,7 +410,8 @@ class Framer:
             events += [Send(response), Close(0, str(refusal))]
             return
         if exchange.is_complete:
-            self._exchange, self._stage = None, _Stage.HTTP
+            self._exchange = None
+            self._stage = _Stage.HTTP
             self._is_answered = True  # no farewell may follow the response
             events.append(RequestReceived(exchange))
 
@@ -426,7 +432,9 @@ class Framer:
         rest = first[header.size :]
         self._stage = _Stage.STREAM
         events: list[FrameEvent] = [ProxiedPeer(header.address, header.port)]
-        return events + self.feed(rest, now) if rest else events
+        if rest:
+            events += self.feed(rest, now)
+        return events
 
     def _feed_without_header(self, first: bytes, problem: str, now: float) -> list[FrameEvent]:
         """Accept a connection without a PROXY header if it is direct or a health check, which many load
@@ -440,7 +448,8 @@ class Framer:
             self._head = bytearray(first)
             return []
         if protocol is DetectedProtocol.HTTP:
-            self._stage, self._lacks_header = _Stage.HTTP, True
+            self._stage = _Stage.HTTP
+            self._lacks_header = True
             return self._feed_http(first)
         return self._refuse_header(first, NO_HEADER, f"this listener expects a PROXY header: {problem}")
 

@@ -84,23 +84,24 @@ def as_get(head: bytes) -> tuple[bytes, str, bool]:
     """
     line, end, rest = head.partition(b"\r\n")
     method, _, target = line.partition(b" ")
-    is_old = target.endswith(b" HTTP/1.0")
-    if is_old:
+    is_http_1_0 = target.endswith(b" HTTP/1.0")
+    if is_http_1_0:
         target = target[:-1] + b"1"
-    return b"GET " + target + end + rest, method.decode(), is_old
+    return b"GET " + target + end + rest, method.decode(), is_http_1_0
 
 
 def answer(
-    request: Request, method: str, pages: origins.Pages, problem: str, *, is_old: bool
+    request: Request, method: str, pages: origins.Pages, problem: str, *, is_http_1_0: bool
 ) -> list[FrameEvent] | None:
     """The events that answer a request: an empty list if it may open a WebSocket, and None if it is for a
     file or a plugin. Raises ValueError if a header is invalid.
     """
-    headers, path = request.headers, request.path.partition("?")[0]
+    headers = request.headers
+    path = request.path.partition("?")[0]
     if method == "GET" and ("Sec-WebSocket-Key" in headers or _has(headers, "Upgrade", "websocket")):
         if problem and forwarded.clients(headers):
             return [Send(health(problem))]  # the proxy can try another gateway
-        return _refused_websocket(headers, pages, is_old=is_old)
+        return _refused_websocket(headers, pages, is_http_1_0=is_http_1_0)
     if method == "OPTIONS" and "Access-Control-Request-Method" not in headers:
         allowed = HEALTH_METHODS if path == HEALTH else METHODS
         data = health(problem, headers=(("Allow", allowed),))  # the health check of some load balancers
@@ -113,10 +114,12 @@ def answer(
     return [Send(without_body(data) if method == "HEAD" else data)]
 
 
-def _refused_websocket(headers: Headers, pages: origins.Pages, *, is_old: bool) -> list[FrameEvent]:
+def _refused_websocket(headers: Headers, pages: origins.Pages, *, is_http_1_0: bool) -> list[FrameEvent]:
     origin = headers.get("Origin")
-    if is_old or not (_has(headers, "Upgrade", "websocket") and _has(headers, "Connection", "upgrade")):
-        advice, data = NOT_PASSED_ON, upgrade_required(f"{NOT_PASSED_ON}\n")
+    has_upgrade_headers = _has(headers, "Upgrade", "websocket") and _has(headers, "Connection", "upgrade")
+    if is_http_1_0 or not has_upgrade_headers:
+        advice = NOT_PASSED_ON
+        data = upgrade_required(f"{NOT_PASSED_ON}\n")
     elif origin is None or _may_connect(origin, headers, pages):
         return []
     else:
@@ -195,7 +198,8 @@ def invalid(reason: str = "This is not a valid HTTP/1.1 request.") -> bytes:
 def refuse_head(received: bytearray, searched: int, end: int) -> bytes:
     """The response if a request head cannot be accepted; otherwise empty. The bytes before `searched` were
     checked earlier. `end`: the position of HEAD_END, or -1 if it has not arrived."""
-    if _BARE_LINE_FEED.search(received, searched, HEAD_BYTES if end < 0 else end):
+    search_until = HEAD_BYTES if end < 0 else end
+    if _BARE_LINE_FEED.search(received, searched, search_until):
         # A proxy could disagree about where such a line ends, and so about where the next request begins.
         data = invalid("The lines of a request must end with CR LF.")
     elif end < 0 and len(received) >= HEAD_BYTES:

@@ -48,12 +48,18 @@ class Pages(Struct, frozen=True):
         which the request was sent to a proxy or to this gateway.
         """
         parts = urlsplit(origin)
-        page, hosts = _host(parts.hostname), [*hosts]
-        if "*" in self.allowed or (self.allowed and _normal(origin) in map(_normal, self.allowed)):
+        page = _host(parts.hostname)
+        hosts = [*hosts]
+        if "*" in self.allowed:
             return True
+        if self.allowed and _normal(origin) in map(_normal, self.allowed):
+            return True
+        if not page:  # an origin without a host, such as that of a local file, must be listed
+            return False
         serves_pages = self.is_dev_page or bool(self.gateways)
-        is_own = serves_pages and (parts.netloc in self.gateways or parts.netloc in hosts)
-        if not page or (self.allowed and not is_own):
+        has_gateway_address = parts.netloc in self.gateways or parts.netloc in hosts
+        is_own = serves_pages and has_gateway_address
+        if self.allowed and not is_own:  # only the cluster's own pages need not be in the list
             return False
         trusts_proxy = is_proxied and not self.is_dev_page
         if self.is_local and not trusts_proxy and self._may_be_rebound(parts):

@@ -8,7 +8,7 @@ could pretend to have another address. The format is in HAProxy's specification 
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from msgspec import Struct
@@ -21,6 +21,11 @@ certificate."""
 
 _SIGNATURE_V2: Final = b"\r\n\r\n\0\r\nQUIT\n"
 _START_V2: Final = len(_SIGNATURE_V2) + 4
+"""Where the addresses begin: after a byte for version and command, one for the family, and the length."""
+_LOCAL_COMMAND: Final = 0
+_PROXY_COMMAND: Final = 1
+_ADDRESS_BYTES: Final = {1: 4, 2: 16}
+"""By the number of the address family: IPv4 and IPv6."""
 
 
 class ProxyHeader(Struct, frozen=True):
@@ -69,19 +74,20 @@ def _parse_v2(data: bytes) -> ProxyHeader | None:
         return None
     version, command = data[12] >> 4, data[12] & 15
     size = _START_V2 + int.from_bytes(data[14:16], "big")
-    if version != 2 or command > 1:
+    if version != 2 or command not in (_LOCAL_COMMAND, _PROXY_COMMAND):
         raise ValueError("the PROXY header has an unknown version or command")
     if size > MAX_V2_BYTES:
         raise ValueError(f"the PROXY header of {size} bytes is longer than {MAX_V2_BYTES}")
     if len(data) < size:
         return None
     family = data[13] >> 4
-    if command == 0 or family not in (1, 2):
+    if command == _LOCAL_COMMAND or family not in _ADDRESS_BYTES:
         return ProxyHeader(None, 0, size)
-    width = 4 if family == 1 else 16
+    # The source and destination addresses follow, and then their ports.
+    width = _ADDRESS_BYTES[family]
     if size < _START_V2 + 2 * width + 4:
         raise ValueError("the PROXY header is too short for its addresses")
     raw = data[_START_V2 : _START_V2 + width]
-    address = str(IPv4Address(raw) if family == 1 else IPv6Address(raw))
+    address = str(ip_address(raw))
     port_at = _START_V2 + 2 * width
     return ProxyHeader(address, int.from_bytes(data[port_at : port_at + 2], "big"), size)

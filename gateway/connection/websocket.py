@@ -67,33 +67,19 @@ def handshake(
     with the response, or None for an ordinary HTTP request. `problem`: why the health check must fail, or
     empty.
     """
-    usual = parse_typical_request(head)
-    is_proxied = usual is not None and not forwarded.HEADERS.isdisjoint(usual)
-    if (
-        usual is not None
-        and not (is_proxied and problem)
-        and (b"origin" not in usual or _origin_allowed(usual, pages, is_proxied=is_proxied))
-    ):
-        subprotocol = chosen_subprotocol(usual, SUBPROTOCOLS)
-        if subprotocol is not None or b"sec-websocket-protocol" not in usual:
-            protocol = ServerProtocol(state=OPEN, max_size=limit, logger=_SILENT)
-            protocol.subprotocol = subprotocol
-            events: list[FrameEvent] = [Send(accepted(usual, subprotocol))]
-            if is_proxied:
-                headers = Headers((name.decode(), value.decode()) for name, value in usual.items())
-                events = _forwarded_for(headers) + events
-            return WebSocket(protocol, limit), events
+    if opened := _accept_typical(head, limit, pages, problem):
+        return opened
     protocol = ServerProtocol(
         subprotocols=SUBPROTOCOLS, select_subprotocol=_select_subprotocol, max_size=limit, logger=_SILENT
     )
-    head, method, is_old = http.as_get(head)
+    head, method, is_http_1_0 = http.as_get(head)
     protocol.receive_data(head)
     request = next((event for event in protocol.events_received() if isinstance(event, Request)), None)
     if request is None:
         data = b"".join(protocol.data_to_send()) or http.invalid()
         return None, [Send(http.without_body(data) if method == "HEAD" else data)]
     try:
-        answer = http.answer(request, method, pages, problem, is_old=is_old)
+        answer = http.answer(request, method, pages, problem, is_http_1_0=is_http_1_0)
     except (MultipleValuesError, ValueError):
         answer = [Send(http.invalid("A header of this request is invalid."))]
     if answer is None:
@@ -106,6 +92,30 @@ def handshake(
         return None, [Send(http.refused_handshake(request, bytes(response.body).decode()))]
     data = b"".join(protocol.data_to_send())
     return WebSocket(protocol, limit), [*_forwarded_for(request.headers), Send(data)]
+
+
+def _accept_typical(
+    head: bytes, limit: int, pages: Pages, problem: str
+) -> tuple[WebSocket, list[FrameEvent]] | None:
+    """Accept an ordinary handshake without the library's parser. None leaves the decision to `handshake`."""
+    headers = parse_typical_request(head)
+    if headers is None:
+        return None
+    is_proxied = not forwarded.HEADERS.isdisjoint(headers)
+    if is_proxied and problem:  # the proxy must get an error, so that it can try another gateway
+        return None
+    if b"origin" in headers and not _origin_allowed(headers, pages, is_proxied=is_proxied):
+        return None
+    subprotocol = chosen_subprotocol(headers, SUBPROTOCOLS)
+    if subprotocol is None and b"sec-websocket-protocol" in headers:
+        return None
+    protocol = ServerProtocol(state=OPEN, max_size=limit, logger=_SILENT)
+    protocol.subprotocol = subprotocol
+    events: list[FrameEvent] = [Send(accepted(headers, subprotocol))]
+    if is_proxied:
+        decoded = Headers((name.decode(), value.decode()) for name, value in headers.items())
+        events = _forwarded_for(decoded) + events
+    return WebSocket(protocol, limit), events
 
 
 def _origin_allowed(headers: dict[bytes, bytes], pages: Pages, *, is_proxied: bool) -> bool:
@@ -152,7 +162,8 @@ class WebSocket:
 
     def __init__(self, protocol: ServerProtocol, limit: int) -> None:
         self._protocol = protocol
-        self._is_open, self._has_begun = True, False
+        self._is_open = True
+        self._has_begun = False
         self._limit = limit
         name = protocol.subprotocol
         self._encoding = _ENCODINGS.get(name) if name else None
@@ -218,29 +229,33 @@ class WebSocket:
         encoding = self._encoding
         if encoding is None or self._has_begun or not self._is_open:
             return None
-        is_text, limit = encoding is not _MSGPACK, self._limit
-        size, end = len(data), 0
+        is_text = encoding is not _MSGPACK
+        limit = self._limit
+        size = len(data)
+        end = 0
         payloads = []
         while end < size:
             begin = end + _SHORT_HEADER
             if begin >= size:
                 return None
-            first, length = data[end], data[end + 1] - _MASKED
-            if length == 126:
+            first = data[end]
+            length = data[end + 1] - _MASKED
+            if length == 126:  # the length is in the next two bytes
                 length = int.from_bytes(data[end + 2 : end + 4], "big")
                 begin += 2
-            elif length == 127:
+            elif length == 127:  # it is in the next eight
                 return None
             end = begin + length
-            if (
-                ((first != _TEXT_FRAME or not is_text) and first != _BINARY_FRAME)
-                or not 0 < length <= limit
-                or end > size
-            ):
+            if first == _TEXT_FRAME:
+                if not is_text:
+                    return None
+            elif first != _BINARY_FRAME:  # for example, a fragment or a ping
+                return None
+            if not 0 < length <= limit or end > size:  # an unmasked frame has a negative `length`
                 return None
             payload = apply_mask(data[begin:end], data[begin - 4 : begin])
             if is_text and (payload[-1] <= _BLANK or not payload.isascii()):
-                return None
+                return None  # `feed` strips terminators, skips blank frames, and validates UTF-8
             payloads.append(payload)
         return payloads or None
 
@@ -302,7 +317,8 @@ class WebSocket:
         return b"".join(self._protocol.data_to_send())
 
     def _fail(self, code: int, reason: str) -> None:
-        self._failed, self._is_open = True, False
+        self._failed = True
+        self._is_open = False
         short = reason.encode()[:_REASON_BYTES].decode(errors="ignore")
         self._protocol.fail(code, short)
 
@@ -373,7 +389,8 @@ class WebSocket:
 
 _TEXT: Final = tuple(bytes((0x80 | Opcode.TEXT, size)) for size in range(126))
 _BINARY: Final = tuple(bytes((0x80 | Opcode.BINARY, size)) for size in range(126))
-_TEXT_FRAME, _BINARY_FRAME = _TEXT[0][0], _BINARY[0][0]
+_TEXT_FRAME = _TEXT[0][0]
+_BINARY_FRAME = _BINARY[0][0]
 _MASKED: Final = 0x80
 """The mask bit in the length byte. All frames from clients must be masked."""
 _SHORT_HEADER: Final = 6
@@ -387,8 +404,11 @@ _HEADER_64: Final = Struct(">BBQ").pack
 
 def frame(encoding: Encoding, payload: bytes) -> bytes:
     """The frame with an encoded message, for all clients that do not use a stream."""
-    headers, size = _BINARY if encoding is _MSGPACK else _TEXT, len(payload)
+    headers = _BINARY if encoding is _MSGPACK else _TEXT
+    size = len(payload)
     if size < 126:
         return headers[size] + payload
     first = headers[0][0]
-    return (_HEADER_16(first, 126, size) if size < 65_536 else _HEADER_64(first, 127, size)) + payload
+    if size < 65_536:
+        return _HEADER_16(first, 126, size) + payload
+    return _HEADER_64(first, 127, size) + payload

@@ -39,25 +39,27 @@ def numbered(payload: bytes, number: int, encoding: Encoding) -> bytes:
     """An encoded message with this number in the field `#`, which no other field can have as its name. In a
     compact update it comes first."""
     first = payload[0]
-    if encoding is Encoding.JSON and first < 0x80:
+    if encoding is Encoding.JSON and first < 0x80:  # a JSON client's compact updates are in MessagePack
         return b'{"#":%d,' % number + payload[1:]
     if encoding is not Encoding.MSGPACK and encoding is not Encoding.JSON:
         return payload
-    count = b"\xcd" + number.to_bytes(2, "big") if number < 65_536 else b"\xce" + number.to_bytes(4, "big")
-    if first & 0xF0 == 0x90:  # a compact update
-        return bytes((first + 1,)) + count + payload[1:]
+    packed = b"\xcd" + number.to_bytes(2, "big") if number < 65_536 else b"\xce" + number.to_bytes(4, "big")
+    # A MessagePack array or map begins with its length, so only that changes when an item is added.
+    if first & 0xF0 == 0x90:  # a short array, which is a compact update
+        return bytes((first + 1,)) + packed + payload[1:]
+    field = b"\xa1#" + packed
     if first < 0x8F:  # a map of up to 14 fields
-        head, rest = bytes((first + 1,)), payload[1:]
-    elif first == 0x8F:
-        head, rest = _MAP_16 + b"\x00\x10", payload[1:]
-    else:
-        head, rest = _MAP_16 + (int.from_bytes(payload[1:3], "big") + 1).to_bytes(2, "big"), payload[3:]
-    return head + b"\xa1#" + count + rest
+        return bytes((first + 1,)) + field + payload[1:]
+    if first == 0x8F:  # the 16th field needs the longer form of a map
+        return _MAP_16 + b"\x00\x10" + field + payload[1:]
+    length = int.from_bytes(payload[1:3], "big") + 1
+    return _MAP_16 + length.to_bytes(2, "big") + field + payload[3:]
 
 
 def split(payload: bytes, size: int, *, is_text: bool) -> list[bytes]:
     """The frames for an encoded message, each of at most `size` bytes."""
-    parts, begin = [], 0
+    parts = []
+    begin = 0
     while len(payload) - begin >= size:
         end = begin + size - 1
         while is_text and payload[end] & 0xC0 == 0x80:  # inside a character
