@@ -131,12 +131,13 @@ class Distribution:
         session = self._session_of(link, number)
         if session is None:
             return
+        client, binding = session
         if kind == _CONFIRM:
-            link.confirm(session[1], sequence)
+            link.confirm(binding, sequence)
         elif kind == _OTHER_NAME:
-            self._log_in_elsewhere(link, *session, sequence)
+            self._log_in_elsewhere(link, client, binding, sequence)
         elif kind == OutputKind.ARRIVED:
-            link.amend_login(session[1], sequence, unpack(body))
+            link.amend_login(binding, sequence, unpack(body))
 
     def _log_in_elsewhere(
         self, link: WorkerLink, client: ClientProtocol, binding: Binding, sequence: int
@@ -144,9 +145,12 @@ class Distribution:
         """Retry a login with the next spelling of the user name, followed by the later requests. All get new
         sequence numbers, so replies to the old ones are ignored.
         """
-        if binding.pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
+        if sequence not in binding.pending:
             return
-        login = read_login(binding.pending[sequence][1]).under_next_name()
+        request_kind, request_body, _ = binding.pending[sequence]
+        if request_kind != RequestKind.LOGIN:
+            return
+        login = read_login(request_body).under_next_name()
         items = [
             (kind, pack(login.fields()) if number == sequence else body)
             for number, (kind, body, _) in binding.pending.items()

@@ -137,13 +137,19 @@ class LaggedConnection(asyncio.Protocol, asyncio.Transport):
         has_room = self._inbound.size <= WINDOW_BYTES
         if has_room != self._is_reading and not self._socket.is_closing():
             self._is_reading = has_room
-            self._socket.resume_reading() if has_room else self._socket.pause_reading()
+            if has_room:
+                self._socket.resume_reading()
+            else:
+                self._socket.pause_reading()
 
     def _limit_writing(self) -> None:
         has_room = self._outbound.size <= WINDOW_BYTES and not self._is_socket_full
         if has_room != self._is_writing:
             self._is_writing = has_room
-            self._protocol.resume_writing() if has_room else self._protocol.pause_writing()
+            if has_room:
+                self._protocol.resume_writing()
+            else:
+                self._protocol.pause_writing()
 
     # --- from the protocol ---
 

@@ -31,7 +31,7 @@ MAX_FRIENDS: Final = 2000
 MAX_REQUESTS: Final = 100
 NOTICES_S: Final = 600.0
 MAX_NOTICES: Final = 40
-"""Strangers can cause this many events per NOTICES_S, so that they cannot push out a player's other events."""
+"""Strangers can cause this many events per NOTICES_S, so they cannot push out a player's other events."""
 MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
 ROLL_CALL_WAIT_S: Final = 2.0
