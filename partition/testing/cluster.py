@@ -1,7 +1,8 @@
 """The partition groups of a `TestWorld`, with simple fakes for what connects them in a real cluster.
 
-The fakes are the log, a gateway, the streams between groups and the background threads. A worker can crash
-after any commit, and is replaced by one that loads only the committed objects from their stored form.
+`Cluster` stands in for the log. `gateway`, `network` and `background` fake the gateway, the streams between
+groups and the background threads. A worker can crash after any commit, and is replaced by one that loads only
+the committed objects from their stored form.
 
 Invariant: nothing is in flight between two statements of a test, except inside the actions of an `Overlap`
 and towards held groups.
@@ -11,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import random
-import traceback
 import warnings
 from collections.abc import Callable
 from copy import deepcopy
@@ -23,34 +23,31 @@ from typing import Any
 import msgpack
 
 from connserver.cluster.feature_levels import KNOWN, OLDEST
-from connserver.cluster.messages import Image, OutputBatch, OutputKind, RequestKind
-from connserver.cluster.messages.updates import message_for
-from connserver.errors import ClientError, PluginLoadError
+from connserver.cluster.messages import Image, OutputBatch, RequestKind
+from connserver.errors import PluginLoadError
 from connserver.limits import Limits
-from connserver.plugin import Result
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.hello import read_build
-from connserver.protocol.ids import Groups, even_groups, local_of, named_id, parse_oid
-from connserver.protocol.model import Message, Value, pack, unpack
-from connserver.telemetry.lines import scrub
+from connserver.protocol.ids import Groups, even_groups, local_of, parse_oid
+from connserver.protocol.model import Message, Value
 from partition.declared.plugin_table import PluginTable
-from partition.features.background.job_attempts import run_attempt
 from partition.features.dispatcher import Dispatcher, Observer
 from partition.features.ledger.merging import Merge
 from partition.features.sessions.auth.login_handlers import refuses_build
 from partition.group import Group
 from partition.kernel.crash_guard import NoCrashGuard
-from partition.kernel.handlers.effects import Background, Outcome
-from partition.kernel.handlers.methods import DurableFunction, Method
+from partition.kernel.handlers.effects import Outcome
+from partition.kernel.handlers.methods import Method
 from partition.kernel.stops import STOPS_LOCAL
 from partition.kernel.turn import Turn
 from partition.messages.callers import SYSTEM_CALLER, Caller
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
+from partition.testing.background import BackgroundRunner
 from partition.testing.client import Client
 from partition.testing.deployment import Deployment
 from partition.testing.faults import HandlerFaults, InjectedIncidents
-from partition.testing.http import HttpClients
+from partition.testing.gateway import LOGIN, FakeGateway
 from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
@@ -66,12 +63,6 @@ TICK_S = 0.05
 
 REPLY_TIMEOUT_S = 60.0
 """How long an overlapping action waits for a reply, on the fake clock."""
-
-LOGIN = 0
-"""The id of a client's login. The ids of its calls begin with 1."""
-
-MESSAGE_PACK = 3
-"""The encoding of all clients; it makes no difference to a plugin."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +110,8 @@ class Cluster:
         delay_s: float = 0.0,
     ) -> None:
         self.environment = PluginEnvironment()
+        self._deployment: Deployment | None = None
+        self.plugins: PluginTable
         self._deploy(plugins)
         self.limits = Limits()
         self.now = now
@@ -128,8 +121,8 @@ class Cluster:
         self.faults: HandlerFaults | None = None
         self.incidents: dict[str, str] = {}
         self.logged: list[tuple[str, str, dict[str, Any]]] = []
-        self.clients: dict[int, Client] = {}
-        self.http = HttpClients(self)
+        self.gateway = FakeGateway(self)
+        self.background = BackgroundRunner(self)
         self.network = Network(seed, delay_s)
         self.overlap: Overlap | None = None
         self.seed = seed
@@ -141,12 +134,8 @@ class Cluster:
         self._starts = 0
         """The number of workers started so far, which gives each a different random seed."""
         self._secrets = 0
-        self._gateway = 1
-        self._connections = 0
-        self._background: list[tuple[int, Background, Caller]] = []
-        self._inputs: list[tuple[int, list[Value]]] = []
         self._causes = [Causes.none() for _ in range(partitions)]
-        self._begun = self._ranges = even_groups(partitions)
+        self._initial_ranges = self._ranges = even_groups(partitions)
         self.groups: list[Group] = []
         for number in range(partitions):
             self.groups.append(self._start(number, TrackingStore()))
@@ -154,16 +143,19 @@ class Cluster:
             self.settle()  # runs their `on_start`
 
     def _deploy(self, plugins: Deployment | PluginTable) -> None:
-        self._deployment = plugins if isinstance(plugins, Deployment) else None
-        if self._deployment:
-            self.environment.running = self._deployment.running
-        self.plugins = plugins.table if isinstance(plugins, Deployment) else plugins
+        if isinstance(plugins, Deployment):
+            self._deployment = plugins
+            self.environment.running = plugins.running
+            self.plugins = plugins.table
+        else:
+            self._deployment = None
+            self.plugins = plugins
 
     def deployed(self) -> Deployment | PluginTable:
         """What new workers load. A test of the server may have assigned a table to `plugins`."""
-        return (
-            self._deployment if self._deployment and self._deployment.table is self.plugins else self.plugins
-        )
+        if self._deployment and self._deployment.table is self.plugins:
+            return self._deployment
+        return self.plugins
 
     def _lose_globals(self) -> None:
         """Give the workers that start next the globals of a new process."""
@@ -200,19 +192,19 @@ class Cluster:
         dispatcher.level = self._level
         group = Group(
             group=number,
-            groups=known_groups(store, self._begun),
+            groups=known_groups(store, self._initial_ranges),
             store=store,
             dispatcher=dispatcher,
             secret=self._secret,
             resume_window_s=120,
-            background=lambda work, caller: self._background.append((number, work, caller)),
+            background=partial(self.background.start, number),
             open_rooms=self._open_rooms,
             login_by_plugin=self._check_logins and self.plugins.login is not None,
         )
         group.set_time(self.now)
         group.load()
-        group.room_services.downtime.gateway_connected(self._gateway)
-        group.worlds.gateway_connected(self._gateway)
+        group.room_services.downtime.gateway_connected(self.gateway.boot)
+        group.worlds.gateway_connected(self.gateway.boot)
         group.room_services.downtime.resume()
         return group
 
@@ -237,14 +229,14 @@ class Cluster:
         self, user: str, roles: list[str], proof: Message | None = None, address: str = ""
     ) -> tuple[Client, Message]:
         """Log a user in on a new connection; returns the client and the reply."""
-        connection = self.new_connection()
-        client = self.clients[connection] = Client(self, user, roles, connection)
+        connection = self.gateway.new_connection()
+        client = self.gateway.clients[connection] = Client(self, user, roles, connection)
         client.proof, client.address = dict(proof or {}), address
         client.build = read_build(client.proof.get("build"))
         if refuses_build(self.plugins.login):
             client.proof.pop("build", None)
         client.unanswered[LOGIN] = {"msg": "login", "id": LOGIN}
-        self._repeat(client)
+        self.gateway.send_unanswered(client)
         self.settle()
         self.wait(lambda: LOGIN in client.replies)
         return client, client.replies.pop(LOGIN)
@@ -254,7 +246,7 @@ class Cluster:
         message = client.unanswered[number]
         if not client.connected:
             return
-        self._send(client, RequestKind.CALL, number + 1, message, str(message["msg"]))
+        self.gateway.send(client, RequestKind.CALL, number + 1, message, str(message["msg"]))
         self.settle()
         if waits:
             self.wait(lambda: number in client.replies or not client.connected)
@@ -268,50 +260,26 @@ class Cluster:
 
     def send_input(self, client: Client, frame: list[Value]) -> None:
         """Send a client's input to the group of its room."""
-        self.queue_input(client, frame)
+        self.gateway.queue_input(client, frame)
         self.settle()
-
-    def queue_input(self, client: Client, frame: list[Value]) -> None:
-        """Like `send_input`, but the input is sent when the cluster next settles."""
-        if client.connected:
-            self._inputs.append((client.connection, frame))
-
-    def _send_inputs(self) -> None:
-        inputs, self._inputs = self._inputs, []
-        for connection, frame in inputs:
-            group = self.group_of(named_id("room", str(frame[0])))
-            self.request(group, connection, RequestKind.INPUT, 0, msgpack.packb(frame), str(frame[2]))
 
     def drop(self, client: Client) -> None:
         """Break the connection of a client."""
         client.connected = False
-        self._send(client, RequestKind.GONE, 0, None, "connection lost")
+        self.gateway.send(client, RequestKind.GONE, 0, None, "connection lost")
         self.settle()
 
     def resume(self, client: Client) -> None:
         """Resume a client's session on a new connection, and repeat its unanswered requests."""
-        self._resume(client)
+        self.gateway.resume(client)
         self.settle()
-
-    def _send(
-        self, client: Client, kind: RequestKind, sequence: int, body: Message | None, cause: str
-    ) -> None:
-        if body is not None and kind is not RequestKind.CALL:
-            body = {**body, "address": client.address, "build": client.build}
-        data = pack(body) if body is not None else b""
-        self.request(self.group_of(client.oid), client.connection, kind, sequence, data, cause)
 
     def request(
         self, group: int, connection: int, kind: RequestKind, sequence: int, data: bytes, cause: str
     ) -> None:
         """Send a request from the gateway to a group. `cause`: its name for `Step.causes`."""
         self._causes[group].others.append(cause)
-        self.groups[group].request(self._gateway, connection, kind, sequence, data, self.now)
-
-    def new_connection(self) -> int:
-        """The number of a new connection at the gateway."""
-        self._connections += 1
-        return self._connections
+        self.groups[group].request(self.gateway.boot, connection, kind, sequence, data, self.now)
 
     def write(
         self, oid: int, change: Callable[[Dispatcher], Outcome], caller: Caller = SYSTEM_CALLER
@@ -364,7 +332,8 @@ class Cluster:
         periods = [every.period_s for every in self.plugins.periodic_tasks.values()]
         periods += [0.5 / world.declared.hz for world in self.plugins.worlds.values()]
         due = min([group.scheduler.ticks.next_due() for group in self.groups])
-        self.now = min(max(self.now + min([TICK_S, *periods]), due), until, self.network.next_due())
+        earliest = self.now + min([TICK_S, *periods])
+        self.now = min(max(earliest, due), until, self.network.next_due())
         self.tick()
 
     def tick(self) -> None:
@@ -400,9 +369,8 @@ class Cluster:
             raise
         self._fixed, self._declarations = remember_options(self._fixed, running), verdict.declarations
         self._fixed = remember_detached_worlds(self._fixed, running, plugins)
-        self.environment.packages = dict.fromkeys(
-            self.environment.packages, self._deployment.packages if self._deployment else ()
-        )
+        packages = self._deployment.packages if self._deployment else ()
+        self.environment.packages = dict.fromkeys(self.environment.packages, packages)
         for group in self.groups:
             group.use(plugins)
         self.settle()
@@ -412,13 +380,14 @@ class Cluster:
         """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""
         running = self.plugins.kinds.by_name
         shared = running.keys() & new.kinds.by_name.keys()
-        if any(
-            running[name].undone and new.kinds.by_name[name].schema > running[name].schema for name in shared
-        ):
-            for group in self.groups:
-                with group.event():
-                    group.scheduler.rewrites.finish()
-            self.settle()
+        rolled_back = [name for name in shared if running[name].undone]
+        reuses_schema = any(new.kinds.by_name[name].schema > running[name].schema for name in rolled_back)
+        if not reuses_schema:
+            return
+        for group in self.groups:
+            with group.event():
+                group.scheduler.rewrites.finish()
+        self.settle()
 
     # --- between the groups ---
 
@@ -454,7 +423,7 @@ class Cluster:
         active: set[int] = set()
         for _ in range(MAX_TURNS):
             changed = False
-            self._send_inputs()
+            self.gateway.send_inputs()
             for number in range(len(self.groups)):
                 self.groups[number].resume_waiters()
                 self.groups[number].searches.run(NoCrashGuard(), lambda: True)
@@ -463,13 +432,12 @@ class Cluster:
                     changed = True
                     active.add(number)
                 self._commit(number, turn)
-            # A job waits for the commit that starts it, so that a test can crash between the two.
-            uncommitted = {job[0] for job in self._background if self.groups[job[0]].turn.has_changes}
-            background = [job for job in self._background if job[0] not in uncommitted]
-            self._background = [job for job in self._background if job[0] in uncommitted]
-            for number, work, caller in background:
-                self._transmit(Stream(number, number, object()), self._run_background, number, work, caller)
-            if not (changed or background or uncommitted):
+            if self.background.pending:
+                changed = True
+                for number, work, caller in self.background.take_ready():
+                    own_stream = Stream(number, number, object())  # jobs can finish in any order
+                    self._transmit(own_stream, self.background.run, number, work, caller)
+            if not changed:
                 break
         else:
             raise RuntimeError("plugins call each other endlessly")
@@ -489,11 +457,13 @@ class Cluster:
             crash = self.crash
             if crash is not None and crash.at(step):
                 self.crash, self.crashed = None, step
-                self._crash(number, [] if crash.gateway else turn.entry.outputs)
                 if crash.gateway:
+                    self._crash(number, [])
                     self._crash_gateway()
+                else:
+                    self._crash(number, turn.entry.outputs)
                 return
-        self._deliver(turn.outputs)
+        self.gateway.deliver(turn.outputs)
         self._send_outbox(number, turn.outbox_messages)
         for source, upto in turn.confirmations:
             self._transmit(Stream(number, source, ACKS), self.groups[source].outbox_acked, number, upto)
@@ -502,66 +472,20 @@ class Cluster:
         for target, number, body in messages:
             self._transmit(Stream(source, target), self._outbox_message, source, target, number, body)
 
-    def _deliver(self, outputs: list[OutputBatch]) -> None:
-        for batch in outputs:
-            if batch.gateway != self._gateway:
-                continue
-            rows = zip(batch.targets, batch.kinds, batch.bodies, strict=True)
-            for targets, kind, body in rows:
-                for connection in targets:
-                    client = self.clients.get(connection)
-                    if client is not None and client.connected:
-                        client._receive(OutputKind(kind), message_for(batch.gateway, connection, kind, body))
-                    elif client is None:
-                        self.http.receive(connection, unpack(body))
-
     def _outbox_message(self, source: int, target: int, outbox_message: int, body: bytes) -> None:
         sender, receiver = self.groups[source], self.groups[target]
         if receiver.splitter.refuses(len(sender.router.groups)):
-            # it learns the groups, and sends all calls again that have not had their effect
+            # The sender has missed a split. It learns the groups, and resends the calls that have not run.
             self.network.close(Stream(source, target))
             recalled = sender.splitter.learn(target, receiver.outbox.cursor(source), receiver.splitter.known)
-            for group in self.groups if recalled else ():
-                group.searches.ask_again()
-            if not recalled and self._is_delayed:  # it needs another group's acknowledgement first
+            if recalled:
+                for group in self.groups:
+                    group.searches.ask_again()
+            elif self._is_delayed:  # it needs another group's acknowledgement first
                 self._send_outbox(source, [sent for sent in sender.outbox.unconfirmed() if sent[0] == target])
             return
         self._causes[target].others.append(str(msgpack.unpackb(body, strict_map_key=False)["op"]))
         self.groups[target].outbox_message(source, outbox_message, body, self.now)
-
-    def _run_background(self, number: int, work: Background, caller: Caller) -> None:
-        if work.job:
-            self.groups[number].background_done(work, caller, self._attempt_job(number, work), self.now)
-            return
-        value: Value = None
-        error: ClientError | None = None
-        try:
-            with self.environment.active(number, is_job=True):
-                function = self.groups[number].plugins.backgrounds[work.function]
-                if function.process_timeout_s:
-                    value, error = run_attempt(function, work.arguments, self._report_job)
-                else:
-                    value = function.call(work.arguments)
-        except ClientError as refusal:
-            error = refusal
-        except Exception as failure:
-            error = ClientError("plugin_error", f"{work.function} failed", incident=scrub(repr(failure)))
-            if self.plugins.providers:  # the tests of earlier games rely on `check` to pass after this
-                self._report_job(error.reason, failure)
-        if work.then or work.question is not None:
-            self.groups[number].background_done(work, caller, Result.of(value, error), self.now)
-
-    def _report_job(self, what: str, failure: BaseException) -> str:
-        incident = f"job-{len(self.incidents) + 1}"
-        self._record_incident(incident, scrub(f"{what}\n{''.join(traceback.format_exception(failure))}"))
-        return incident
-
-    def _attempt_job(self, number: int, work: Background) -> Result:
-        function = self.groups[number].plugins.backgrounds.get(work.function)
-        if not isinstance(function, DurableFunction):
-            return Result(error="unknown_method")
-        with self.environment.active(number, is_job=True):
-            return Result.of(*run_attempt(function, work.arguments, self._report_job))
 
     # --- failing handlers ---
 
@@ -571,9 +495,10 @@ class Cluster:
 
     def _on_incident(self, incident: str, text: str) -> None:
         if not self._injected.explain(text):
-            self._record_incident(incident, text)
+            self.record_incident(incident, text)
 
-    def _record_incident(self, incident: str, text: str) -> None:
+    def record_incident(self, incident: str, text: str) -> None:
+        """Add an incident, which makes `TestWorld.check` fail."""
         self.incidents[incident] = text
         # A reply says only `plugin_error`, and pytest prints the log of a test that fails.
         logging.getLogger("connserver.testing").error("incident %s: %s", incident, text)
@@ -589,19 +514,11 @@ class Cluster:
 
     def _crash(self, number: int, outputs: list[OutputBatch]) -> None:
         """Replace a worker by one with the committed state, which sends the committed `outputs`."""
-        for group, work, _ in self._background:
-            if group == number and work.job:
-                self._attempt_job(number, work)  # the worst case: it takes effect, and its result is lost
-        self._background = [work for work in self._background if work[0] != number]
+        self.background.worker_crashed(number)
         self._lose_globals()
         self._replace(number, self.groups[number].store.images())
-        self._deliver(outputs)
-        for client in list(self.clients.values()):
-            if client.token and client.connected and self.group_of(client.oid) == number:
-                self._rebind(client)
-            elif LOGIN in client.unanswered and client.connected and self.group_of(client.oid) == number:
-                self._repeat(client)
-        self.http.worker_crashed(number)
+        self.gateway.deliver(outputs)
+        self.gateway.worker_crashed(number)
         self._resend()
 
     def _resend(self) -> None:
@@ -612,12 +529,12 @@ class Cluster:
     def restart(self, seconds: float) -> None:
         """Stop everything and restart it after `seconds`. Clients resume their sessions."""
         self.now += seconds
-        self._gateway += 1
-        self._background.clear()
+        self.gateway.boot += 1
+        self.background.pending.clear()
         self._lose_globals()
         for number, group in enumerate(self.groups):
             self._replace(number, list(group.store.images()))
-        self._resume_all()
+        self.gateway.resume_all()
         if self._leaves_in_flight:
             self._resend()
         self.settle()
@@ -628,66 +545,15 @@ class Cluster:
         store.load(Image(image.oid, image.kind, image.schema, image.data) for image in images)
         self.groups[number] = self._start(number, store)
 
-    def _rebind(self, client: Client) -> None:
-        """The gateway binds the client's connection at the new worker, and repeats unanswered requests."""
-        body: Message = {
-            "resume": client.token,
-            "rebind": True,
-            "encoding": MESSAGE_PACK,
-            "n": client.last_event,
-        }
-        self._send(client, RequestKind.RESUME, 0, body, "rebind")
-        self._repeat(client)
-
-    def _repeat(self, client: Client) -> None:
-        for number, message in list(client.unanswered.items()):
-            kind, body = RequestKind.CALL, message
-            if number == LOGIN:
-                roles: list[Value] = [*client.roles]
-                kind = RequestKind.LOGIN
-                body = {"user": client.user, "roles": roles, "encoding": MESSAGE_PACK, "message": message}
-                body |= {"proof": client.proof, "claims": client.proof, "next": f"{client.connection}"}
-            self._send(client, kind, number + 1, body, str(message["msg"]))
-
     def _crash_gateway(self) -> None:
         """The clients resume through another gateway; the outputs that the first one had are lost."""
-        previous, self._gateway = self._gateway, self._gateway + 1
+        previous = self.gateway.boot
+        self.gateway.boot += 1
         for number, group in enumerate(self.groups):
             self._causes[number].others.append("gateway lost")
             group.gateway_lost(previous, self.now)
-            group.room_services.downtime.gateway_connected(self._gateway)
-        self._resume_all()
-
-    def _resume_all(self) -> None:
-        for client in list(self.clients.values()):
-            if client.token and client.connected:
-                self._resume(client)
-            elif client.connected:
-                self._reconnect(client)
-                self._repeat(client)
-        self.http.gateway_crashed()
-
-    def _reconnect(self, client: Client) -> None:
-        del self.clients[client.connection]
-        client.connection, client.connected = self.new_connection(), True
-        self.clients[client.connection] = client
-        for view in client._worlds.values():
-            view._state.restart()
-
-    def _resume(self, client: Client) -> None:
-        self._reconnect(client)
-        client.closed, client.resume_error = "", {}
-        body: Message = {
-            "resume": client.token,
-            "next": f"{client.connection}",
-            "encoding": MESSAGE_PACK,
-            "n": client.last_event,
-            "rooms": [{"room": room, "seq": seq} for room, seq in client.rooms.items()],
-            "message": {"msg": "session.resume"},
-            "confirmed": True,
-        }
-        self._send(client, RequestKind.RESUME, 1, body, "session.resume")
-        self._repeat(client)
+            group.room_services.downtime.gateway_connected(self.gateway.boot)
+        self.gateway.resume_all()
 
     # --- splitting a group ---
 
@@ -701,13 +567,12 @@ class Cluster:
         self._commit(number, self.groups[number].end_turn())
         images = list(self.groups[number].store.images())
         self._causes.append(Causes.none())
-        self.groups.append(self.groups[number])
+        new_group = len(self.groups)
+        self.groups.append(self.groups[number])  # a placeholder for `_replace`
         self._lose_globals()
-        for part in (number, len(self.groups) - 1):
-            self._replace(part, [image for image in images if self._ranges.of(image.oid) == part])
-        for client in list(self.clients.values()):
-            if client.token and client.connected and self.group_of(client.oid) in (number, part):
-                self._rebind(client)
+        for half in (number, new_group):
+            self._replace(half, [image for image in images if self._ranges.of(image.oid) == half])
+        self.gateway.group_split(number, new_group)
         if self.network.held:
             self._resend()
         self.settle()
@@ -723,15 +588,15 @@ class Cluster:
         stored |= {image.oid: image for image in merge.changes(backup.groups)}
         self._deploy(backup.plugins)
         self._lose_globals()
-        self._gateway += 1
-        self._background.clear()
-        for client in self.clients.values():
+        self.gateway.boot += 1
+        self.background.pending.clear()
+        for client in self.gateway.clients.values():
             client.connected = False
         for number in self._ranges:
             self.network.disconnect(number)
         self._ranges = backup.groups
         self._causes = [Causes.none() for _ in backup.groups]
-        self.groups[:] = [self.groups[0]] * len(backup.groups)
+        self.groups[:] = [self.groups[0]] * len(backup.groups)  # placeholders for `_replace`
         images = [image for image in stored.values() if image.data is not None]
         for number in backup.groups:
             self._replace(number, [image for image in images if backup.groups.of(image.oid) == number])
@@ -753,14 +618,14 @@ class Cluster:
             starts=self._starts,
             secrets=self._secrets,
             fakes=deepcopy([vars(fake) for fake in self.environment.fakes]),
-            gateway=self._gateway,
-            connections=self._connections,
+            gateway=self.gateway.boot,
+            connections=self.gateway.last_connection,
             steps=len(self.steps),
             randoms=[(each, each.getstate()) for each in randoms],
             groups=self._ranges,
             images=[list(group.store.images()) for group in self.groups],
             transients=[list(group.store.transients()) for group in self.groups],
-            clients=[(client, client._checkpoint()) for client in self.clients.values()],
+            clients=[(client, client._checkpoint()) for client in self.gateway.clients.values()],
         )
 
     def restore(self, checkpoint: Checkpoint) -> None:
@@ -770,10 +635,10 @@ class Cluster:
         self.now, self._starts, self._secrets = checkpoint.now, checkpoint.starts, checkpoint.secrets
         for fake, attributes in zip(self.environment.fakes, deepcopy(checkpoint.fakes), strict=True):
             fake.__dict__ = attributes
-        self._gateway, self._connections = checkpoint.gateway, checkpoint.connections
+        self.gateway.boot, self.gateway.last_connection = checkpoint.gateway, checkpoint.connections
         del self.steps[checkpoint.steps :]
         self.crash = self.crashed = None
-        self._background.clear()
+        self.background.pending.clear()
         for generator, generator_state in checkpoint.randoms:
             generator.setstate(generator_state)
         self._ranges = checkpoint.groups
@@ -783,12 +648,12 @@ class Cluster:
             for oid, values in checkpoint.transients[number]:
                 self.groups[number].store.restore_transients(oid, deepcopy(values))
                 self.groups[number].store.transients_changed(oid, dict.fromkeys(values))
-        self.clients = {}
+        self.gateway.clients = {}
         for client, state in checkpoint.clients:
             client._restore(state)
-            if session := self.groups[client.group].sessions.at(self._gateway, client.connection):
+            if session := self.groups[client.group].sessions.at(self.gateway.boot, client.connection):
                 session.address, session.has_address = client.address, True
-            self.clients[client.connection] = client
+            self.gateway.clients[client.connection] = client
         if self.plugins.worlds:
             for group in self.groups:
                 group.worlds.load()  # from the restored positions

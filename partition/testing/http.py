@@ -39,7 +39,7 @@ class HttpClients:
     def ask(self, call: HttpCall) -> Message:
         """Send a request; returns the reply. TimeoutError if there is none before time passes."""
         pending = PendingRequest(call, 0)
-        self._send(self._cluster.new_connection(), pending)
+        self._send(self._cluster.gateway.new_connection(), pending)
         self._cluster.settle()
         self._cluster.wait(lambda: pending.answer is not None)
         connection = next((number for number, other in self._pending.items() if other is pending), 0)
@@ -80,4 +80,4 @@ class HttpClients:
         previous, self._pending = self._pending, {}
         for pending in previous.values():
             pending.group, pending.sequence = 0, 1
-            self._send(self._cluster.new_connection(), pending)
+            self._send(self._cluster.gateway.new_connection(), pending)

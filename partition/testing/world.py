@@ -309,7 +309,7 @@ class TestWorld:
             address=address,
             arguments=arguments,
         )
-        return answer_of(self._cluster.http.ask(http_call))
+        return answer_of(self._cluster.gateway.http.ask(http_call))
 
     # --- time, races and crashes ---
 

@@ -155,7 +155,7 @@ class WorldView:
     def _send(self, inputs: list[tuple[int, str, Message]]) -> None:
         for number, method, fields in inputs if self._state.zone else ():
             frame: list[Value] = [self._state.zone, number, method, fields, 0.0]
-            self._client._cluster.queue_input(self._client, frame)
+            self._client._cluster.gateway.queue_input(self._client, frame)
 
     def _receive(self, frame: Message) -> None:
         changes = self._state.apply(frame)

@@ -97,11 +97,11 @@ class Scene:
 
     def pause_background(self) -> None:
         """Delay background functions. `TestWorld.hold` would also delay the start of a loan."""
-        run = self.cluster._run_background
-        self.cluster._run_background = lambda *work: self._paused.append(partial(run, *work))
+        run = self.cluster.background.run
+        self.cluster.background.run = lambda *work: self._paused.append(partial(run, *work))
 
     def resume_background(self) -> None:
-        del self.cluster._run_background
+        del self.cluster.background.run
         while self._paused:
             self._paused.pop()()
         self.cluster.settle()

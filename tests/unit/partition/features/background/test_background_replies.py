@@ -113,11 +113,11 @@ def test_then_runs_once_whatever_crashes(world: TestWorld) -> None:
 def test_a_request_whose_thread_was_lost_runs_again(world: TestWorld, others: int) -> None:
     """The worker crashes at another commit, while the request of ann waits."""
     ann = world.login("ann")
-    waiting = world._cluster._background
-    world._cluster._background = []
+    waiting = world._cluster.background.pending
+    world._cluster.background.pending = []
     ann.unanswered[999] = {"msg": "game.square", "id": 999, "number": 3}
-    world._cluster._send(ann, RequestKind.CALL, 1000, ann.unanswered[999], "game.square")
-    world._cluster._background = waiting
+    world._cluster.gateway.send(ann, RequestKind.CALL, 1000, ann.unanswered[999], "game.square")
+    world._cluster.background.pending = waiting
     for number in range(others):
         ann.call("game.add", number=number)
     assert runs == []

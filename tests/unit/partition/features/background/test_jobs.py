@@ -141,7 +141,7 @@ def test_failures_that_nobody_awaits_are_parked_and_listed_in_pages() -> None:
 
 def test_a_job_that_keeps_losing_its_worker_is_parked() -> None:
     world, ann = start(Service())
-    with patch.object(world._cluster, "_run_background") as never_returns:
+    with patch.object(world._cluster.background, "run") as never_returns:
         ann.call("game.order")
         for _ in range(JOB_INTERRUPTIONS):
             world.restart(0)
@@ -153,7 +153,7 @@ def test_a_job_that_keeps_losing_its_worker_is_parked() -> None:
 
 def test_jobs_that_keep_losing_their_worker_run_one_at_a_time() -> None:
     world, ann = start(Service())
-    with patch.object(world._cluster, "_run_background") as never_returns:
+    with patch.object(world._cluster.background, "run") as never_returns:
         ann.call("game.order")
         ann.call("game.order")
         for together in (2, 2, 1):
@@ -191,10 +191,10 @@ def test_a_job_waits_for_a_plugin_that_can_run_it(change: Any) -> None:
 
 def test_a_reload_does_not_repeat_a_running_attempt() -> None:
     world, ann = start(service := Service())
-    with patch.object(world._cluster, "_run_background") as running:
+    with patch.object(world._cluster.background, "run") as running:
         ann.call("game.order")
     world.use([job_game(service)])
-    world._cluster._run_background(*running.call_args.args)
+    world._cluster.background.run(*running.call_args.args)
     assert state(world, ann) == (1, ["ok"]) and len(service.ids) == 1
 
 
@@ -211,7 +211,7 @@ def test_a_function_with_busy_threads_does_not_hold_up_another() -> None:
 
     world = TestWorld([game])
     ann = world.login("ann")
-    with patch.object(world._cluster, "_run_background"):
+    with patch.object(world._cluster.background, "run"):
         ann.call("game.flood", count=10)
     ann.call("game.other")
     assert ran
@@ -251,7 +251,7 @@ def test_jobs_move_with_a_split() -> None:
 def test_a_long_queue_uses_its_threads_and_serves_users_in_turn(count: int) -> None:
     world = TestWorld([job_game(service := Service(), queue="api", threads=8)], partitions=1)
     players = [world.login(name) for name in ("ann", "bob", "cat", "dan")]
-    with patch.object(world._cluster, "_run_background") as never_returns:
+    with patch.object(world._cluster.background, "run") as never_returns:
         for player in players:
             player.call("game.flood", count=count)
     assert never_returns.call_count == 8

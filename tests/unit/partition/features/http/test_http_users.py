@@ -86,7 +86,7 @@ def test_credentials_that_the_login_handler_does_not_take_are_unauthorized() -> 
     call = HttpCall(
         method="POST", target="/", call="game.quit", login={"user": "ann", "proof": {"password": ""}}
     )
-    assert TestWorld([plugin])._cluster.http.ask(call)["error"] == "unauthorized"
+    assert TestWorld([plugin])._cluster.gateway.http.ask(call)["error"] == "unauthorized"
 
 
 def test_a_gateways_repetition_gets_its_answer_although_the_call_revoked_the_login() -> None:

@@ -108,7 +108,8 @@ def test_rooms_wait_a_limited_time_for_members_to_reconnect() -> None:
     assert ann.shared("quiz")["ends"] == pytest.approx(ends + 0.5, abs=1), "bob was gone before"
     cluster = world._cluster
     cluster.resume(bob)
-    resume, cluster._resume = cluster._resume, lambda client: resume(client) if client is not bob else None  # type: ignore[method-assign]
+    resume = cluster.gateway.resume
+    cluster.gateway.resume = lambda client: resume(client) if client is not bob else None  # type: ignore[method-assign]
     world.restart(seconds=0.5)
     ends = ann.shared("quiz")["ends"]
     world.advance(RECONNECT_GRACE_S / 2)

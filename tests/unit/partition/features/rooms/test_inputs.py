@@ -449,7 +449,7 @@ def test_slow_inputs_cannot_add_up_to_a_hang(race: Setup) -> None:
     for name in names:
         race.world.login(name).join("race")
     with_budgets(race, dict.fromkeys(names, 0.12))
-    for client in list(race.cluster.clients.values())[2:]:
+    for client in list(race.cluster.gateway.clients.values())[2:]:
         client.input("race.drive", room="race", by=1)
     race.tick()
     assert len(ran) == 6 and ran[-1] == "tick" and race.group.input_runs.dropped == 5

@@ -105,7 +105,7 @@ def run_ticks(world: TestWorld, tick_hz: float, lateness: list[float]) -> None:
     world._cluster.groups[0].dispatcher.schedule.aligns_ticks = True
     start = int(world.now) + 2
     run_at(world, start - 1 / tick_hz + 1e-4)
-    for client in world._cluster.clients.values():
+    for client in world._cluster.gateway.clients.values():
         client.events()
     for index, late in enumerate(lateness):
         run_at(world, start + (index + late) / tick_hz + 1e-6)
@@ -113,13 +113,13 @@ def run_ticks(world: TestWorld, tick_hz: float, lateness: list[float]) -> None:
 
 def recorded_outputs(world: TestWorld, monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, bytes]]:
     rows: list[tuple[int, bytes]] = []
-    deliver = world._cluster._deliver
+    deliver = world._cluster.gateway.deliver
 
     def record(outputs: list[OutputBatch]) -> None:
         rows.extend(row for batch in outputs for row in zip(batch.kinds, batch.bodies, strict=True))
         deliver(outputs)
 
-    monkeypatch.setattr(world._cluster, "_deliver", record)
+    monkeypatch.setattr(world._cluster.gateway, "deliver", record)
     return rows
 
 
@@ -229,7 +229,7 @@ def test_a_join_in_the_turn_of_a_tick_reveals_no_key_outside_the_view() -> None:
     world.advance(0.1)
     bob, cluster = world.login("bob"), world._cluster
     join = pack({"msg": "room.join", "room": "match", "has_view": True})
-    cluster.groups[0].request(cluster._gateway, bob.connection, RequestKind.CALL, 99, join, world.now)
+    cluster.groups[0].request(cluster.gateway.boot, bob.connection, RequestKind.CALL, 99, join, world.now)
     run_at(world, world.now + 0.05)
     received = updates(bob)
     assert received[0]["all"] and "hidden" not in str(received)
@@ -358,7 +358,7 @@ def test_the_full_state_and_a_new_link_repeat_the_acknowledgement() -> None:
     ann.input("match.wait", room="match")
     world.advance(0.1)
     assert acks(ann) == [1]
-    world._cluster.groups[0].sync.room_states.gateway_connected(world._cluster._gateway)
+    world._cluster.groups[0].sync.room_states.gateway_connected(world._cluster.gateway.boot)
     world.advance(0.1)
     assert acks(ann) == [1]
     world.use([game(send_hz=10)])
@@ -385,7 +385,7 @@ def test_the_compact_form_is_packed_only_if_a_subscriber_may_read_it(monkeypatch
     for client in (ann, bob):
         hint = pack({"room": "match"})
         cluster.groups[0].request(
-            cluster._gateway, client.connection, RequestKind.PLAIN_UPDATES, 0, hint, world.now
+            cluster.gateway.boot, client.connection, RequestKind.PLAIN_UPDATES, 0, hint, world.now
         )
         world.advance(0.05)
         packed.append(bool(read_update(rows[-1][1]).compact))

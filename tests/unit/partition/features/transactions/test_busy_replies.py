@@ -18,7 +18,7 @@ def test_only_the_client_can_repeat_a_transaction_that_was_busy():
     request = {"msg": "market.take", "id": reply["id"], "other": bob.oid}
     # The gateway resends a request with its first sequence number; the client's retry has the next.
     for sequence, gold in [(reply["id"] + 1, 10), (reply["id"] + 2, 11)]:
-        cluster._send(eve, RequestKind.CALL, sequence, request, "market.take")
+        cluster.gateway.send(eve, RequestKind.CALL, sequence, request, "market.take")
         cluster.settle()
         assert world.fields(eve)["gold"] == gold
 

@@ -70,7 +70,7 @@ def test_a_stop_that_arrives_under_overload_stops_the_avatar(world):
     ann.steer(1, 0)
     stop = msgpack.packb([ann._state.zone, 2, "avatar.steer", {"dx": 0, "dy": 0}])
     refusal = ClientError("overloaded", "the log is full")
-    cluster.groups[0].inputs.receive(cluster._gateway, ann._client.connection, stop, refusal)
+    cluster.groups[0].inputs.receive(cluster.gateway.boot, ann._client.connection, stop, refusal)
     world.advance(2)
     assert ann.me["x"] < 11.4
 

@@ -96,7 +96,7 @@ class Gateway:
 
     @property
     def jobs(self) -> list[Any]:
-        return self.world._cluster._background
+        return self.world._cluster.background.pending
 
     def send(self, kind: RequestKind, sequence: int, body: bytes = b"", connection: int = 1) -> None:
         self.group.request(GATEWAY, connection, kind, sequence, body, self.world.now)
@@ -114,7 +114,7 @@ class Gateway:
         self.send(RequestKind.HTTP, 1, pack_record(call), connection)
 
     def answer(self, job: int = 0) -> list[Any]:
-        self.world._cluster._run_background(*self.jobs.pop(job))
+        self.world._cluster.background.run(*self.jobs.pop(job))
         return self.replies()
 
     def replies(self) -> list[Any]:

@@ -245,7 +245,7 @@ def test_state_and_tracked_entities_are_sent_when_they_change_and_with_each_snap
     world.advance(0.2)
     zone.players[ann.me["id"]].tracked = pack({"cy": ["cave", "", 150, 200]})
     world.advance(0.2)
-    worlds.gateway_connected(world._cluster._gateway)
+    worlds.gateway_connected(world._cluster.gateway.boot)
     world.advance(0.2)
     assert [frame.keys() & {"state", "tracked"} for frame in frames] == [
         {"state"},
