@@ -34,7 +34,6 @@ from connserver.cluster.messages import (
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.limits import ENTRY_BYTES
 from connserver.protocol.ids import Groups
-from connserver.runtime.timers import ROUNDING_S
 from partition.group import Group
 from partition.kernel.turn import TURN_BYTES, Turn
 from partition.objects.tables.image_tables import ImageSnapshot
@@ -46,31 +45,18 @@ from partition.serving.entry_encoding import EntryEncoder, causes_of
 from partition.serving.gateway_outputs import GatewayOutputs
 from partition.serving.inbound_streams import WORK, InboundStream, InboundStreams, source_of
 from partition.serving.intake import Intake
-from partition.serving.pending_split import BACKLOG_TIMEOUT_S, PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 from partition.serving.slice_queue import SlicedInput, SliceQueue
+from partition.serving.split_attempts import SplitAttempts
+from partition.serving.tick_timer import TickTimer
 
 TICK_S = 0.02
 """The tick interval while timed work is suspended."""
-
-IDLE_TICK_S = 0.75
-"""Longest time between two ticks. Normally an idle group ticks earlier, with each `pulse`."""
 
 SHARE_TICK_INTERVALS = 1.2
 """New timed work, such as sending a change, waits for the next tick if that is due within this many send
 intervals (60 ms by default).
 """
-
-MIN_TICK_DELAY_INTERVALS = 0.4
-"""A request can bring the next tick forward, but not closer than this, so that a burst shares one tick."""
-
-MAX_TICK_CHECKS = 8
-"""After this many requests within that delay, a tick is cheaper than checking whether each needs
-one.
-"""
-
-PULSE_S = 0.25
-"""A pulse is ignored if the last tick was less than this long ago."""
 
 TICK_BATCH_S = 0.025
 """While more rooms are due, the outputs of ticks gather for at most this long, so that they share one commit
@@ -168,8 +154,7 @@ class Primary:
         self._is_split = False
         """The group has been split, so nothing more may be executed under this grant."""
         self._is_retired = False
-        self._pending_split: PendingSplit | None = None
-        self._split_attempts = 0
+        """The drain has begun in `retire`, so `resume` must not cancel it."""
         self._archived = 0
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
@@ -189,15 +174,20 @@ class Primary:
             end_turn=self._end_turn,
             now=loop.time(),
         )
-        self._idle = False
-        self._busy_since = inf
-        self._ticked_at = self._tick_at = self._turn_began_at = loop.time()
-        self._tick_checked_at = 0.0
-        """The group's time at the last check for whether an earlier tick is needed."""
-        self._tick_checks: deque[float] = deque([-inf] * MAX_TICK_CHECKS, MAX_TICK_CHECKS)
-        """The loop's times of the most recent such checks."""
+        self._splits = SplitAttempts(
+            loop,
+            group,
+            self.queue,
+            self._slices,
+            self._gateways,
+            ask=self._ask_for_confirmations,
+            reply=log.reply,
+        )
+        self._batch_began_at = inf
+        """When the current batch of ticks began, or infinity outside one; see TICK_BATCH_S."""
+        self._turn_began_at = loop.time()
         group.sync.initial_state_rates.begin(self._intake.clock())
-        self._ticker = loop.call_soon(self._tick)
+        self._ticks = TickTimer(loop, group, self._tick)
 
     # --- input ---
 
@@ -214,7 +204,7 @@ class Primary:
         if self.draining and isinstance(message, (OpenStream, *WORK)):
             return
         now = self._loop.time()
-        if self._pending_split is not None and isinstance(message, WORK):
+        if self._splits.pending is not None and isinstance(message, WORK):
             self._streams.acknowledged_by(identity, message, now)
             return
         if isinstance(message, OpenStream):
@@ -229,18 +219,20 @@ class Primary:
         stream, items = work
         if isinstance(items, OutboxBatch):
             self._outbox_messages(stream, items)
-        else:
-            resent = self._gateways.resending.get(stream.boot)
-            if resent is not None and resent.is_complete:
-                resent = None
-            if self.queue.overloaded:
-                refusals, items = self._intake.refuse(stream.boot, items, resent)
-                # refusals do not depend on executed entries, so they are sent at once
-                self._streams.outputs(refusals, self._view, self.queue.commit, now)
-            runs, size = self.group.dispatcher.runs, self.group.turn.size
-            self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn, resent))
-            if not (self._busy_since < inf and self._were_only_queued(items, runs, size)):
-                self._flush.mark()
+            return
+        resent = self._gateways.resending.get(stream.boot)
+        if resent is not None and resent.is_complete:
+            resent = None
+        if self.queue.overloaded:
+            refusals, items = self._intake.refuse(stream.boot, items, resent)
+            # Refusals do not depend on executed entries, so they are sent at once.
+            self._streams.outputs(refusals, self._view, self.queue.commit, now)
+        runs_before = self.group.dispatcher.runs
+        size_before = self.group.turn.size
+        self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn, resent))
+        if self._batch_began_at < inf and self._were_only_queued(items, runs_before, size_before):
+            return
+        self._flush.mark()
 
     def _were_only_queued(self, items: Requests, runs: int, size: int) -> bool:
         """Whether these were inputs that now wait for their ticks. They need not end a batch of ticks."""
@@ -253,7 +245,7 @@ class Primary:
         self._flush.mark()
 
     def _may_execute(self) -> bool:
-        return not (self._stopped or self.draining or self._pending_split or self.queue.overloaded)
+        return not (self._stopped or self.draining or self._splits.pending or self.queue.overloaded)
 
     def _run_queued(self) -> None:
         """After a handoff or a split, the gateways resend what is still queued."""
@@ -270,7 +262,7 @@ class Primary:
             self._streams.close(stream)
             return
         self.group.rounds.enter(items.round)
-        first = next((number for number in items.numbers if number), 0)
+        first = next((number for number in items.numbers if number), 0)  # volatile messages have 0
         if first and not stream.has_outbox_messages:
             stream.has_outbox_messages = True
             forgotten = self.group.outbox.skip_forgotten(items.source, first)
@@ -346,8 +338,8 @@ class Primary:
 
     def run_command(self, number: int, operate: Callable[[], object]) -> None:
         """Run an operator's command; its result or ClusterError is sent when it has committed."""
-        if self.draining or self._pending_split is not None:
-            doing = "being split" if self._pending_split or self._is_split else "moving to another node"
+        if self.draining or self._splits.pending is not None:
+            doing = "being split" if self._splits.pending or self._is_split else "moving to another node"
             why = f"group {self.group.group} is {doing}; nothing was changed: {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
@@ -368,37 +360,30 @@ class Primary:
 
     def pulse(self) -> None:
         """Let an idle group tick now, while the process is awake for a periodic message anyway."""
-        if self._idle and not self._stopped and self._loop.time() - self._ticked_at >= PULSE_S:
-            self._ticker.cancel()
-            self._tick()
+        if not self._stopped:
+            self._ticks.pulse()
 
     def _tick(self) -> None:
         if self._stopped:
             return
         self._intake.step()
-        self._ticked_at = now = self._loop.time()
+        self._ticks.ticked_at = now = self._loop.time()
         may_tick = self._may_execute()
         if may_tick:
             self._start_committed_work()
             self._intake.tick()
-        if self._busy_since == inf:  # once in a batch of ticks is enough
+        if self._batch_began_at == inf:  # once in a batch of ticks is enough
             for boot in self._gateways.tick(now):
                 self._requests.drop_gateway(boot)
                 self.when_active(partial(self._gateways.gateway_lost, boot))
             self._report_archived(now)
         # suspended work stays due; work that ran out of time continues after the next requests
         wait = self.group.scheduler.ticks.next_due() - self._intake.clock() if may_tick else TICK_S
-        self._busy_since = min(self._busy_since, now)
-        if wait > 0 or self._loop.time() - self._busy_since >= TICK_BATCH_S:
-            self._busy_since = inf
+        self._batch_began_at = min(self._batch_began_at, now)
+        if wait > 0 or self._loop.time() - self._batch_began_at >= TICK_BATCH_S:
+            self._batch_began_at = inf
             self._flush.mark()
-        self._tick_in(wait)
-
-    def _tick_in(self, wait: float) -> None:
-        self._idle = wait >= IDLE_TICK_S
-        wait = min(max(wait + 2 * ROUNDING_S, 0.0), IDLE_TICK_S)
-        self._tick_at = self._loop.time() + wait
-        self._ticker = self._loop.call_later(wait, self._tick)
+        self._ticks.schedule(wait)
 
     def _report_archived(self, now: float) -> None:
         if now - self._archived_at < ARCHIVED_REPORT_INTERVAL_S:
@@ -443,7 +428,8 @@ class Primary:
         if self._stopped:
             return
         now = self._loop.time()
-        if self.draining or not (self.group.turn.has_changes and self._gathers_changes(now)):
+        stays_open = not self.draining and self.group.turn.has_changes and self._gathers_changes(now)
+        if not stays_open:
             self._end_turn()
         while (batch := self.queue.next_payloads(now)) is not None:
             self._log.submit(*batch)
@@ -456,20 +442,10 @@ class Primary:
             self._requests.unblock()
         if self._requests.connections and self._requests.has_work:
             self._next_slice.mark()
-        interval_s = self.group.send_interval_s
-        if (
-            self._tick_at - now > SHARE_TICK_INTERVALS * interval_s
-            and self._tick_checked_at != self.group.now
-        ):
-            # something was executed, which may have set a timer or changed values
-            self._tick_checked_at = self.group.now
-            wait = MIN_TICK_DELAY_INTERVALS * interval_s
-            if now - self._tick_checks[0] >= wait:
-                wait = max(self.group.scheduler.ticks.next_after_request() - self.group.now, wait)
-            self._tick_checks.append(now)
-            if wait < self._tick_at - now:
-                self._ticker.cancel()
-                self._tick_in(wait)
+        is_tick_far = self._ticks.due_at - now > SHARE_TICK_INTERVALS * self.group.send_interval_s
+        # The group's time advances when it executes something.
+        if is_tick_far and self._ticks.checked_at != self.group.turn.now:
+            self._ticks.bring_forward(now)
         if self.draining and self.queue.all_committed and not self._drained:
             self._drained = True
             self._on_drained()
@@ -478,11 +454,10 @@ class Primary:
         """Whether the turn stays open, until an earlier entry has committed or until the next tick."""
         if self.queue.is_committing:
             return True
-        if not self.group.worlds.zones.awake or self._pending_split is not None:
+        if not self.group.worlds.zones.awake or self._splits.pending is not None:
             return False
-        return (
-            max(now, self._tick_at) < self._turn_began_at + UNAWAITED_S and not self.group.is_turn_awaited()
-        )
+        ticks_in_time = max(now, self._ticks.due_at) < self._turn_began_at + UNAWAITED_S
+        return ticks_in_time and not self.group.is_turn_awaited()
 
     def committed(self, op: int) -> None:
         """All entries up to `op` have committed: archive their images and send their outputs."""
@@ -534,7 +509,7 @@ class Primary:
 
     def _start_committed_work(self) -> None:
         # A handoff would lose the results, and they would keep the group from becoming quiet for a split.
-        while self._committed_work and not (self.draining or self._pending_split):
+        while self._committed_work and not (self.draining or self._splits.pending):
             self._committed_work.popleft()()
 
     def unconfirmed_outbox(self, target: int) -> list[tuple[int, bytes]]:
@@ -546,9 +521,8 @@ class Primary:
     def take_snapshot(self, on_snapshot: OnSnapshot) -> None:
         """Pass the current state of the group to `on_snapshot`, as soon as it has committed."""
         self._end_turn()
-        self._snapshots.append(
-            (self.queue.head, self.group.store.snapshot() + self._split_off(), on_snapshot)
-        )
+        images = self.group.store.snapshot() + self._split_off()
+        self._snapshots.append((self.queue.head, images, on_snapshot))
         self._flush.mark()
         if self.queue.all_committed:
             self._pass_snapshots(self.queue.commit)
@@ -572,57 +546,33 @@ class Primary:
         `number` identifies the admin request to answer. `on_split` is called when the entry has committed,
         and must end the grant.
         """
-        if self.draining or self._drain_requested or self._pending_split is not None:
-            doing = "waiting for its calls in flight" if self._pending_split else "moving"
+        if self.draining or self._drain_requested or self._splits.pending is not None:
+            doing = "waiting for its calls in flight" if self._splits.pending else "moving"
             why = f"group {self.group.group} is {doing}; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
-        result = to_document(GroupSplit(group=len(groups) - 1))
+        success = AdminReply(number, to_document(GroupSplit(group=len(groups) - 1)), "")
         if self.group.splitter.is_done(groups):  # the request was repeated
-            self._log.reply(AdminReply(number, result, ""))
+            self._log.reply(success)
             return
-
-        def split() -> None:
-            self._pending_split = None
-            self._end_turn()
-            self.group.scheduler.delayed_writes.write_all()
-            reply = AdminReply(number, result, "")
-            try:
-                self.group.splitter.split(groups)
-                self.draining = self._is_split = True
-                self._on_drained = on_split
-            except ValueError as refusal:
-                reply = AdminReply.failure(number, ClusterError(str(refusal)))
-            turn = self._finish_turn()
-            turn.replies.append(reply)
-            self.enqueue(turn)
-            self._flush.mark()
-
-        def give_up() -> None:
-            self._pending_split = None
-            missing = "another group" if not self.group.outbox.all_confirmed else "a gateway"
-            why = (
-                f"{missing} did not acknowledge the messages of group {self.group.group} in time; {TRY_AGAIN}"
-            )
-            self._log.reply(AdminReply.failure(number, Retryable(why)))
-
         self._intake.run_inputs()
-        self._split_attempts += 1
-        self._pending_split = PendingSplit(
-            self._loop,
-            attempt=self._split_attempts,
-            is_ready=self._is_quiet,
-            is_executing=lambda: bool(self._slices),
-            backlog=partial(self.group.outbox.backlog, self.group.group, BACKLOG_TIMEOUT_S),
-            ask=self._ask_for_confirmations,
-            split=split,
-            give_up=give_up,
-        )
+        self._splits.begin(number, partial(self._split_now, groups, success, on_split))
 
-    def _is_quiet(self) -> bool:
-        """Whether nothing is being executed, committed or sent."""
-        is_quiet = not self._slices and self.queue.is_empty and self.group.outbox.all_confirmed
-        return is_quiet and self._gateways.have_everything
+    def _split_now(self, groups: Groups, success: AdminReply, on_split: Callable[[], object]) -> None:
+        self._end_turn()
+        self.group.scheduler.delayed_writes.write_all()
+        try:
+            self.group.splitter.split(groups)
+        except ValueError as refusal:
+            reply = AdminReply.failure(success.number, ClusterError(str(refusal)))
+        else:
+            reply = success
+            self.draining = self._is_split = True
+            self._on_drained = on_split
+        turn = self._finish_turn()
+        turn.replies.append(reply)
+        self.enqueue(turn)
+        self._flush.mark()
 
     def _ask_for_confirmations(self) -> None:
         self._streams.probe_gateways()
@@ -654,8 +604,7 @@ class Primary:
 
     def _drain(self) -> None:
         self._drain_requested = False
-        if self._pending_split is not None:
-            self._pending_split.cancel()
+        self._splits.cancel()
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()
         self.draining, self._drained = True, False
@@ -673,13 +622,13 @@ class Primary:
 
     def has_uncommitted(self) -> bool:
         """Whether executed entries have not committed. Ends and discards the current turn."""
-        return self.group.end_turn().entry is not None or not self.queue.all_committed
+        last_turn = self.group.end_turn()
+        return last_turn.entry is not None or not self.queue.all_committed
 
     def stop(self) -> None:
         """Execute and send nothing more: the grant has ended."""
         self._stopped = True
-        if self._pending_split is not None:
-            self._pending_split.stop()
+        self._splits.stop()
         self._slices.stop()
-        self._ticker.cancel()
+        self._ticks.stop()
         self._snapshots.clear()

@@ -39,7 +39,8 @@ from partition.serving.commands.operator_requests import operate_in_turn
 from partition.serving.commit_queue import RETRY_S
 from partition.serving.gateway_outputs import OPEN_TIMEOUT_S, RECEIPT_INTERVAL_S
 from partition.serving.inbound_streams import STREAM_TIMEOUT_S
-from partition.serving.primary import ARCHIVED_REPORT_INTERVAL_S, IDLE_TICK_S, MAX_TICK_CHECKS, TICK_S
+from partition.serving.primary import ARCHIVED_REPORT_INTERVAL_S, TICK_S
+from partition.serving.tick_timer import IDLE_TICK_S, MAX_TICK_CHECKS
 from tests.support.primary import GRANT, Archive, PrimaryHarness, name_in
 
 HALL = named_id("room", "hall")
