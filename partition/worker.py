@@ -20,15 +20,11 @@ import zmq
 
 from connserver import telemetry
 from connserver.cluster.activity_page import ActivityWriter, activity_page_path
-from connserver.cluster.admin_api.objects import GetLogPosition
-from connserver.cluster.admin_api.server import parse_request
-from connserver.cluster.admin_api.topology import SplitGroup
 from connserver.cluster.messages import (
     BACKUP,
     DRAINING,
     STALE_GRANT,
     AdminReply,
-    AdminRequest,
     BarrierPassed,
     Committed,
     Deliver,
@@ -41,9 +37,8 @@ from connserver.cluster.messages import (
 )
 from connserver.cluster.route_feed import RouteFeed
 from connserver.cluster.states import PLUGINS_UNLOADABLE
-from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_CHECK_S, PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
-from connserver.protocol.ids import Groups
+from connserver.errors import ClusterError, PluginLoadError
+from connserver.limits import PLUGIN_CHECK_S, PLUGIN_RETRY_S
 from connserver.protocol.records import replace
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
@@ -56,24 +51,24 @@ from partition.features.dispatcher import Dispatcher
 from partition.kernel.handlers.deadline import Watchdog
 from partition.kernel.handlers.log_attribution import LogAttribution
 from partition.kernel.handlers.methods import Method
-from partition.objects.store import Store
+from partition.process.admin_commands import AdminCommands
 from partition.process.attachment import MIN_ATTACH_INTERVAL_S, Attachment
 from partition.process.globals_reset import GlobalsReset
 from partition.process.gossip_link import GrantedLog, WorkerGossipLink
 from partition.process.half_done import end_after_exceptions, end_after_memory_errors
 from partition.process.incident_file import IncidentFile
 from partition.process.listener import WorkerListener
-from partition.process.load_guard import LoadGuard
-from partition.process.main_thread import run_in_main_thread, running_loop
-from partition.process.memory import FREE_DELAY_S, ProcessMemory, ignore_core_count
+from partition.process.main_thread import running_loop
+from partition.process.memory import ProcessMemory, ignore_core_count
 from partition.process.metrics import primary_samples
-from partition.process.plugin_commands import PLUGIN_COMMANDS, PluginCommands
+from partition.process.plugin_commands import PluginCommands
+from partition.process.plugin_loading import PluginLoader
 from partition.process.promotion import ActivePrimary, WorkerServices, promote
 from partition.process.report import report
 from partition.process.role_rules import Action, WorkerStatus, next_action
+from partition.process.worker_memory import WorkerMemory
 from partition.process.worker_state import WorkerState
 from partition.serving.backup import Backup
-from partition.serving.commands.operator_requests import operate_in_turn
 from partition.serving.primary import Primary
 from partition.versions.version_manager import new_version_manager
 from partition.versions.world_modules import imported_world_modules
@@ -98,11 +93,10 @@ process.
 """
 
 STOP_POLL_INTERVAL_S = 0.01
-"""Between two looks at that."""
-
+"""How often a stopping primary checks whether everything has committed."""
 
 LISTEN_RETRY_S = 0.1
-"""Until a worker whose port is taken tries again."""
+"""How long a worker whose port is taken waits before it tries again."""
 
 log = telemetry.get_logger(__name__)
 
@@ -122,8 +116,7 @@ class Worker:
         self._group = options.group
         self._dispatcher: ref[Dispatcher] | None = None
         """A weak reference, so that the objects are released when the grant ends."""
-        self._process_memory = memory
-        self._memory = memory.admission if memory else None
+        self._memory = WorkerMemory(memory)
         self._boot = secrets.randbits(63)
         self._context = open_context(loop, options.config.cluster_secret_file)
         self._role = Role(
@@ -141,15 +134,16 @@ class Worker:
         self._services: WorkerServices | None = None
         self._active: ActivePrimary | None = None
         self._lost_grant = 0
+        """The last grant that has ended for good, or 0."""
         self._globals = GlobalsReset(
             loop,
             expire=lambda: self._plugins.expire_globals(),
             withdraw=lambda: self._gossip.report_now(),
             reset=self._reset_globals,
         )
-        self._unserved_since = 0.0
-        """Since when no worker has been able to load the group's plugins, or 0."""
-        self._stopping = self._is_committing = False
+        self._stopping = False
+        self._is_committing = False
+        """Whether a stopping primary still needs the log's messages, to commit what it has executed."""
         self.stopped: asyncio.Future[int] = loop.create_future()
         self._lifeline = Lifeline(loop, options, lambda reason: self._stop(reason, 0))
         self._watchdog = Watchdog(loop)
@@ -161,7 +155,6 @@ class Worker:
             self._primary_monitor = link.DebugLink(loop, options)
         self._clock = ClusterClock()
         self._metrics_socket = MetricsSocket(loop, options, self._metrics)
-        self._load_guard: LoadGuard | None = None
 
     def running(self) -> Method | None:
         """Return the callback that is being executed, if any."""
@@ -173,13 +166,13 @@ class Worker:
 
     def guard_load(self) -> None:
         """Exit with an explanation if the group turns out not to fit into memory. Call it before `start`."""
-        limit = self._memory.limit if self._memory else 0
-        self._load_guard = LoadGuard(self._loop, self._lifeline, self._access, self._group, limit)
+        self._memory.guard_load(self._loop, self._lifeline, self._access, self._group)
 
     def start(self) -> None:
         """Listen, and connect to the gossip process."""
         folder = self._options.locations.node_dir(self._options.node)
         self._plugins = new_version_manager(self._config, folder, self._group)
+        self._plugin_loader = PluginLoader(self._loop, self._plugins)
         self._listen()
 
     def _listen(self) -> None:
@@ -219,9 +212,18 @@ class Worker:
             reply=self._reply,
             refused=lambda why: self._stop(f"the group's plugins cannot be loaded: {why}", RESTART_STATUS),
             changed=lambda: self._gossip.report_now(),
-            memory=self._memory,
+            memory=self._memory.admission,
             time_limit=nullcontext if self._config.local.debug else self._import_time_limit,
             level=lambda: self._role.level,
+        )
+        self._commands = AdminCommands(
+            self._group,
+            self._state,
+            self._plugin_commands,
+            active=lambda: self._active,
+            clock=self._clock,
+            reply=self._reply,
+            on_split=lambda: self._end_grant(is_split=True),
         )
         self._attachment = Attachment(self._group, os.getpid(), self._listener.endpoint)
         self._gossip = WorkerGossipLink(
@@ -230,7 +232,7 @@ class Worker:
             self._attachment.hello(),
             self._on_role,
             self._on_message,
-            self._on_admin,
+            self._commands.execute,
             self._report,
             may_pause=self._config.local.debug,
         )
@@ -249,11 +251,11 @@ class Worker:
             self._listener.endpoint,
             node_dir=self._options.locations.node_dir(self._options.node),
             route=lambda: self._routes.entry(self._group),
-            load_plugins=self._load_plugins,
+            load_plugins=self._plugin_loader.load,
             on_loaded=self._on_loaded,
             on_refused=self._on_plugins_refused,
             on_waiting=self._lifeline.waiting,
-            memory=self._memory,
+            memory=self._memory.admission,
         )
 
     def _start_services(self) -> None:
@@ -277,7 +279,7 @@ class Worker:
             set_reading=self._listener.set_reading,
             busy_clock=busy_clock(self._loop),
             heartbeat=self._heartbeat,
-            memory=self._memory,
+            memory=self._memory.admission,
             archive=self._access,
         )
         self._watchdog.page = self._services.note
@@ -287,20 +289,6 @@ class Worker:
         """Show the gossip process that a long execution is within its time limits."""
         assert self._services is not None
         self._services.note.step()
-
-    def _load_plugins(self, store: Store) -> None:
-        """Load the plugins that the state names; PluginLoadError. Called in a thread."""
-        since = self._unserved_since
-        last_resort = since > 0 and self._loop.time() - since >= PLUGIN_FALLBACK_DELAY_S
-        stored, _ = self._plugins.stored_plugin_set(store)
-        if stored is not None:  # no command can list the plugins of workers that keep crashing
-            newer = [f"{each.name} {each.newer.digest[:8]}" for each in stored.plugins if each.newer]
-            log.info("plugins.stored", plugins=stored.summary, rolled_back=", ".join(newer))
-        run_in_main_thread(self._loop, lambda: self._plugins.load_from(store, last_resort=last_resort))
-        table = self._plugins.current.table
-        table.refuse_unreadable(store, table if stored is not None else None)
-        store.bind(table.kinds)
-        store.read_indexes(table.kinds, len(store))
 
     def _import_time_limit(self) -> AbstractContextManager[None]:
         """End the process if the import of a new version hangs, because its thread cannot be interrupted."""
@@ -314,9 +302,7 @@ class Worker:
             self._stop(f"the plugins cannot be used: {why}", 1)
             return
         # Try again later, because the group can choose other plugins; until then this worker does not attach.
-        route = self._routes.entry(self._group)
-        served = route is None or route.state == "ready"
-        self._unserved_since = 0.0 if served else self._unserved_since or self._loop.time()
+        self._plugin_loader.failed(self._routes.entry(self._group))
         self._lifeline.waiting(why, PLUGINS_UNLOADABLE)
         self._gossip.report_now()
         self._loop.call_later(PLUGIN_RETRY_S, self._state.load, self._role.era, 0)
@@ -337,12 +323,9 @@ class Worker:
         if role.group != self._group or self._stopping:
             return
         before, self._role = self._role, role
-        if (role.grant, role.role, role.era, role.view) != (
-            before.grant,
-            before.role,
-            before.era,
-            before.view,
-        ):
+        has_new_role = (role.grant, role.role) != (before.grant, before.role)
+        has_new_view = (role.era, role.view) != (before.era, before.view)
+        if has_new_role or has_new_view:
             log.info("worker.role", role=role.role, grant=role.grant, era=role.era, view=role.view)
         if role.cluster_id:
             self._access.cluster_id, self._access.has_log = role.cluster_id, role.commit > 0
@@ -352,14 +335,14 @@ class Worker:
             self._state.archiver.archived_by_primary(role.archived)
         if self._state.backup is not None:
             self._state.backup.archived_upto(role.archived)
-        announced = before.commit if (before.gossip, before.era) == (role.gossip, role.era) else 0
+        is_same_log = (before.gossip, before.era) == (role.gossip, role.era)
+        announced = before.commit if is_same_log else 0
         self._perform(next_action(role, self._status(announced)), role)
         if before.role == DRAINING and self._active is None:
             self._globals.handed_over()
         backup = self._state.backup
-        if self._load_guard is not None and backup is not None and backup.applied >= role.commit:
-            self._load_guard.finish()
-            self._load_guard = None
+        if backup is not None and backup.applied >= role.commit:
+            self._memory.on_caught_up()
         if self._active is not None:
             self._follow_clock(self._active.primary, role)
             self._active.primary.set_level(role.level)
@@ -368,9 +351,11 @@ class Worker:
     def _follow_clock(self, primary: Primary, role: Role) -> None:
         """Time never jumps under a grant. After a step, the next grant rebuilds all timeouts and schedules
         from the stored state, as after a failover."""
-        if role.clock is not None and self._clock.is_step(role.clock):
+        if role.clock is None:
+            return
+        if self._clock.is_step(role.clock):
             primary.retire(self._end_grant)
-        elif role.clock is not None:
+        else:
             self._clock.follow(role.clock)
 
     def _status(self, announced: int) -> WorkerStatus:
@@ -381,8 +366,14 @@ class Worker:
             return WorkerStatus(
                 backup.era, backup.applied, backup.received, lost_grant=self._lost_grant, announced=announced
             )
-        grant, gossip, draining = active.grant, active.gossip, active.primary.draining
-        return WorkerStatus(backup.era, backup.applied, 0, grant, gossip, draining, self._lost_grant)
+        return WorkerStatus(
+            era=backup.era,
+            applied=backup.applied,
+            grant=active.grant,
+            gossip=active.gossip,
+            draining=active.primary.draining,
+            lost_grant=self._lost_grant,
+        )
 
     def _perform(self, action: Action, role: Role) -> None:
         match action:
@@ -426,8 +417,10 @@ class Worker:
             return
         backup.archived = self._role.archived
         after = min(backup.after, backup.applied)
-        gossip, now = self._role.gossip, self._loop.time()
-        self._gossip.send(self._attachment.begin(backup.era, backup.applied, after, gossip, now))
+        attach = self._attachment.begin(
+            backup.era, backup.applied, after, self._role.gossip, self._loop.time()
+        )
+        self._gossip.send(attach)
 
     def _attach_again(self) -> None:
         if self._attachment.may_retry(self._loop.time()):
@@ -460,17 +453,14 @@ class Worker:
         granted = GrantedLog(self._gossip, self._group, role.grant)
         if role.clock is not None:
             self._clock.follow(role.clock)
-        if self._process_memory is not None and self._memory is not None and self._memory.is_near:
-            self._process_memory.free_former_primary()  # two might not fit
+        self._memory.before_promotion()
         try:
             self._plugins.load_from(backup.store)
             active = self._active = promote(services, backup, archiver, granted, role)
         except PluginLoadError as error:
             log.error("plugin.refused", error=str(error))
-            self._stop(
-                f"the plugins cannot be used: {error}",
-                1 if self._plugins.configuration_failed else RESTART_STATUS,
-            )
+            status = 1 if self._plugins.configuration_failed else RESTART_STATUS
+            self._stop(f"the plugins cannot be used: {error}", status)
             return
         primary = active.primary
         services.plugins.keep_for_jobs(active.background.folders.values())
@@ -498,8 +488,7 @@ class Worker:
         log.info("worker.deposed", op=queue.commit)
         self._lost_grant = active.grant
         self._stop_primary(active)
-        if self._process_memory is not None:
-            self._process_memory.on_demoted()
+        self._memory.free_later()
         self._state.demoted(queue.commit, is_split=is_split)
         assert self._state.backup is not None
         self._globals.demoted(self._state.backup.era, queue.commit)
@@ -520,8 +509,7 @@ class Worker:
         if is_imported:
             log.info("plugins.globals_reset")
             backup.store.bind(self._plugins.current.table.kinds)
-            if self._process_memory is not None:
-                self._process_memory.on_demoted()
+            self._memory.free_later()
         self._attach()
         self._gossip.report_now()
 
@@ -587,31 +575,6 @@ class Worker:
 
     # --- operators ---
 
-    def _on_admin(self, request: AdminRequest) -> None:
-        if request.command in PLUGIN_COMMANDS:
-            self._plugin_commands.execute(request)
-        elif self._active is not None and request.command == SplitGroup.command.name:
-            self._split(self._active.primary, request)
-        elif self._active is not None:
-            if request.command == GetLogPosition.command.name and self._state.archiver is not None:
-                self._state.archiver.stop_deferring()  # the command waits until PostgreSQL has this position
-            operate_in_turn(self._active.primary, self._active.quarantine, request, self._clock)
-        else:
-            state = "is loading its state" if self._state.backup is None else "is a backup"
-            why = f"this worker of group {self._group} {state}, not the primary; {TRY_AGAIN}"
-            self._reply(AdminReply.failure(request.number, Retryable(why)))
-
-    def _split(self, primary: Primary, request: AdminRequest) -> None:
-        """Split the group. This worker then becomes a backup, and serves the rest under its next grant."""
-        try:
-            split = parse_request(request.command, request.arguments, group=self._group, ignore_unknown=True)
-            assert isinstance(split, SplitGroup)
-            groups = Groups(tuple(split.firsts))
-        except ValueError as error:
-            self._reply(AdminReply.failure(request.number, ClusterError(str(error))))
-            return
-        primary.split(groups, request.number, lambda: self._end_grant(is_split=True))
-
     def _reply(self, reply: AdminReply) -> None:
         self._gossip.send(reply)
 
@@ -619,18 +582,11 @@ class Worker:
         self._state.reclaimer.check_growth()
         if not self._stopping:  # a stopped primary's objects can have uncommitted changes
             self._state.protect(self._role)
-        if self._memory is not None:
-            self._memory.measure()
-            if self._memory.must_free() and self._state.backup is not None:
-                self._state.backup.store.drop_live()
-        if self._process_memory is not None and self._load_guard is None:
-            self._process_memory.update_limit()
-            if self._active is None:
-                self._process_memory.free_former_primary(after_s=FREE_DELAY_S)
+        self._memory.update(self._state.backup, is_primary=self._active is not None)
         if self._active is not None:
             self._active.workload.sample()
         plugins = self._plugins.describe_plugins()
-        current = report(self._group, plugins, self._state, self._active, self._memory)
+        current = report(self._group, plugins, self._state, self._active, self._memory.admission)
         return replace(current, is_loading=True) if self._globals.is_pending else current
 
     def _metrics(self) -> list[Sample]:
@@ -640,17 +596,18 @@ class Worker:
     # --- shutdown ---
 
     def _stop(self, reason: str, status: int) -> None:
-        if not self._stopping:
-            self._stopping = True
-            self._globals.cancel()
-            if not hasattr(self, "_listener"):
-                self.stopped.set_result(status)
-                return
-            if status:
-                self._listener.close()  # otherwise the last replies are still to be sent
-            log.info("worker.stopping", reason=reason, status=status)
-            self._watchdog.exit_within(STOP_QUICKLY_S if status else STOP_S, status)
-            self._loop.create_task(self._shut_down(status))
+        if self._stopping:
+            return
+        self._stopping = True
+        self._globals.cancel()
+        if not hasattr(self, "_listener"):  # it still waits for its port, and has started nothing
+            self.stopped.set_result(status)
+            return
+        if status:
+            self._listener.close()  # a graceful stop still has its last replies to send
+        log.info("worker.stopping", reason=reason, status=status)
+        self._watchdog.exit_within(STOP_QUICKLY_S if status else STOP_S, status)
+        self._loop.create_task(self._shut_down(status))
 
     async def _shut_down(self, status: int) -> None:
         deadline = self._loop.time() + STOP_COMMIT_S + STOP_ARCHIVE_S
@@ -662,9 +619,8 @@ class Worker:
                 await self._state.protect_before_exit(self._role)
             if self._active is not None:
                 self._stop_primary(self._active)
-            await self._state.stop(
-                min(STOP_ARCHIVE_S, max(0.0, deadline - self._loop.time())), quickly=status != 0
-            )
+            left_s = max(0.0, deadline - self._loop.time())
+            await self._state.stop(min(STOP_ARCHIVE_S, left_s), quickly=status != 0)
             if self._services is not None:
                 self._services.note.close()
         finally:

@@ -1,7 +1,7 @@
 """The handlers of the admin commands that run on a primary worker; see `connserver.cluster.admin_api`.
 
 A handler runs between two calls, and raises ValueError or ClientError to refuse its request. Splits are
-handled by `partition.worker`, and plugin changes by `partition.process.plugin_commands`.
+handled by `partition.process.admin_commands`, and plugin changes by `partition.process.plugin_commands`.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ class UndoneTrade(Trade):
             seat = node.seats.get(int(group))
             worker = seat.worker if seat is not None else None
             if seat and seat.process and seat.process.alive and worker and worker._active:
-                seat.process.run(partial(worker._on_admin, request))
+                seat.process.run(partial(worker._commands.execute, request))
 
 
 def run_without_crash(is_transaction: bool) -> Failpoints:

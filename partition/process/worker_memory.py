@@ -1,0 +1,59 @@
+"""Decides when a worker measures, limits and frees its memory, as it loads and changes its role."""
+
+from __future__ import annotations
+
+import asyncio
+
+from connserver.runtime.process import Lifeline
+from connserver.storage.ownership import ArchiveAccess
+from partition.process.load_guard import LoadGuard
+from partition.process.memory import FREE_DELAY_S, ProcessMemory
+from partition.serving.backup import Backup
+
+
+class WorkerMemory:
+    """`process` is None in tests, where workers share a process. `admission` is None without a limit."""
+
+    def __init__(self, process: ProcessMemory | None) -> None:
+        self.admission = process.admission if process else None
+        self._process = process
+        self._load_guard: LoadGuard | None = None
+
+    def guard_load(
+        self, loop: asyncio.AbstractEventLoop, lifeline: Lifeline, access: ArchiveAccess, group: int
+    ) -> None:
+        """Run a `LoadGuard` until `on_caught_up`."""
+        limit = self.admission.limit if self.admission else 0
+        self._load_guard = LoadGuard(loop, lifeline, access, group, limit)
+
+    def on_caught_up(self) -> None:
+        """Note that the worker has applied all committed entries."""
+        if self._load_guard is not None:
+            self._load_guard.finish()
+            self._load_guard = None
+
+    def before_promotion(self) -> None:
+        """Free the state of this worker's former primary, if two might not fit."""
+        is_near_limit = self.admission is not None and self.admission.is_near
+        if self._process is not None and is_near_limit:
+            self._process.free_former_primary()
+
+    def free_later(self) -> None:
+        """Note that the state or the imports of a former primary have become garbage."""
+        if self._process is not None:
+            self._process.on_demoted()
+
+    def update(self, backup: Backup | None, *, is_primary: bool) -> None:
+        """Call this about once a second. `backup` is the group's state, or None while that is loading."""
+        if self.admission is not None:
+            self.admission.measure()
+            must_free = self.admission.must_free()
+            if must_free and backup is not None:
+                backup.store.drop_live()
+        if self._process is None:
+            return
+        if self._load_guard is not None:
+            return  # it has set a higher limit for the time of loading
+        self._process.update_limit()
+        if not is_primary:
+            self._process.free_former_primary(after_s=FREE_DELAY_S)
