@@ -8,7 +8,6 @@ import pytest
 from connserver import Context, Object, Plugin, Refused, RoomObject
 from connserver.parts import Accounts
 from connserver.protocol.ids import object_id
-from connserver.protocol.records import replace
 from connserver.world import Avatar, Instance, TileMap, World
 from partition.features.worlds.records import StoredInstance
 from partition.kernel import stops
@@ -235,10 +234,9 @@ def test_an_old_instance_without_a_stored_time_gets_one_when_it_is_loaded():
     world = assembled_world([game()], 1)
     visit(world)
     objects = world._cluster.groups[0].system_objects
-    ((oid, instance),) = objects.all(StoredInstance)
-    objects.put(oid, replace(instance, used_until=0.0))  # as release 0.6.0 stored it
-    (image,) = world._cluster.groups[0].store.images("cs.entity.instance")
-    assert b"used_until" not in image.data
+    ((oid, fields),) = objects.of_kind(StoredInstance.KIND)
+    del fields["used_until"]  # release 0.6.0 did not store it
+    objects.write(oid, StoredInstance.KIND, fields)
     world.restart(92 * DAY_S)
     assert kept_after(world, 0) == ALL
     kept_after(world, 4)
