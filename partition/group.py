@@ -365,8 +365,10 @@ class Group:
         """Execute one item of a gateway's stream. `kind` is a RequestKind."""
         if now != self.turn.now:
             self.set_time(now)
-        if self._logins.waits and self._logins.holds((gateway, connection), kind, sequence, body):
-            return
+        if self._logins.waits:
+            is_held = self._logins.holds((gateway, connection), kind, sequence, body)
+            if is_held:
+                return
         try:
             if kind == _CALL:
                 self.client_calls.receive(gateway, connection, sequence, body)
@@ -428,16 +430,15 @@ class Group:
         self.session_services.missed_outputs.clear_missed(gateway)
 
     def change_roles(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
-        """Change the roles that operators have granted to a user. Raises ValueError if the change is
-        invalid.
-        """
+        """Change the roles that operators have granted to a user. Raises ValueError if that is invalid."""
         with self.event():
             roles = self.session_services.roles
             roles.change(name, add, remove)
-            self.session_services.player_limit.roles_changed(named_id("user", name))
+            user = named_id("user", name)
+            self.session_services.player_limit.roles_changed(user)
             if add or remove:
-                self.core.recording.roles(name, roles.of(named_id("user", name)))
-            for session in self.sessions.of_user(named_id("user", name)):
+                self.core.recording.roles(name, roles.of(user))
+            for session in self.sessions.of_user(user):
                 if session.binding is not None:
                     # Rooms send each member the fields that its new roles may see.
                     self.session_services.memberships.resume(session, None)
@@ -462,7 +463,8 @@ class Group:
     def wake_archivers(self) -> None:
         """Make the other groups' archivers connect. Group 0's archiver connects first and wakes the rest."""
         firsts = self.router.groups.firsts
-        for first in firsts[1:] if self.group == 0 else firsts[:1]:
+        targets = firsts[1:] if self.group == 0 else firsts[:1]
+        for first in targets:
             self.router.send(object_id(first, 0), Wake())
 
     def retry_call(self, oid: int) -> None:

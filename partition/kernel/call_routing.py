@@ -112,8 +112,10 @@ class CallRouter:
 
         If `quarantined` is set, that error is returned instead of running a plugin's callback.
         """
-        if number and not self._outbox.accept(source, number):
-            return
+        if number:  # a volatile message has none
+            is_next = self._outbox.accept(source, number)
+            if not is_next:
+                return
         self.without_hooks = quarantined is not None
         self.execute(read_operation(body), quarantined)
         self.deliver_local()

@@ -57,7 +57,7 @@ from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
 from partition.kernel.waiting.discarded import reason_of_loss
 from partition.kernel.waiting.work import Failure, Work
 from partition.messages.callers import SYSTEM_CALLER, Caller
-from partition.messages.operations import CallObject, ObjectDeleted, Refusal, Return, error_of
+from partition.messages.operations import CallObject, ObjectDeleted, Operation, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.receivers import with_failures
 from partition.messages.search_operations import SEARCH
@@ -72,7 +72,7 @@ INTERRUPTED: Final = Refusal(
 
 
 class Parked(msgspec.Struct):
-    """The result on which a continuation failed, and the reason.
+    """The result on which a continuation failed, and the reason. It is named after its stored field.
 
     Without a `failure`, an earlier release has parked it. Only an operator retries such a continuation,
     because one may have made up for it by hand.
@@ -89,7 +89,9 @@ class Parked(msgspec.Struct):
 
 
 class Continuation(StoredRecord):
-    """The stored callback that awaits a call's result. `parked` is set if it has failed.
+    """The stored callback that awaits a call's result.
+
+    `parked` is set once it has failed, even while it only awaits a retry; the field's name is stored.
 
     `moving_id` is the ID of the moving object whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
     `cancelled` is the error that `question` gets instead of the result, because `then` will never run.
@@ -149,47 +151,45 @@ class Calls:
         """Index the continuations, and fail the requests that awaited the former worker's threads."""
         for oid, record in self._objects.all(Continuation):
             self._index(oid, record)
-            if (parked := record.parked) is not None:
-                result = Return(
-                    continuation=oid,
-                    value=parked.value,
-                    error=parked.error,
-                    is_body=parked.is_body,
-                    unchanged=parked.unchanged,
-                    is_partial=parked.is_partial,
-                )
-                error, caller = (
-                    Refusal("plugin_error", parked.reason, incident=parked.incident),
-                    record.caller,
-                )
-                # For a record without a `failure`. The count of 0 leaves its retry to an operator; see
-                # `Parked`.
-                legacy = Failure(
-                    method=record.then,
-                    target=record.origin,
-                    user=caller.user,
-                    name=caller.name,
-                    error=error,
-                    count=0,
-                    is_parked=True,
-                )
-                self._executor.retries.restore(_Then(oid, self, record, result, 0), parked.failure or legacy)
+            if record.parked is not None:
+                self._restore_failed(oid, record, record.parked)
             elif record.is_held:
-                if record.question is None:
-                    where = format_oid(record.origin)
-                    self._outcomes.dispatcher.report(
-                        f"a parked `then` at {where} was only in memory, and is lost"
-                    )
-                    lost = CallObject(
-                        target=record.origin,
-                        method="then",
-                        arguments={},
-                        caller=record.caller,
-                        continuation=0,
-                    )
-                    self._executor.list_lost(lost, "it was only in the memory of the former primary")
-                # Later, because plugins have no time limit or crash guard while the group loads.
-                self._router.send_later(oid, Return(oid, None, INTERRUPTED))
+                self._interrupt_held(oid, record)
+
+    def _restore_failed(self, oid: int, record: Continuation, failed: Parked) -> None:
+        result = Return(
+            continuation=oid,
+            value=failed.value,
+            error=failed.error,
+            is_body=failed.is_body,
+            unchanged=failed.unchanged,
+            is_partial=failed.is_partial,
+        )
+        failure = failed.failure
+        if failure is None:
+            # An earlier release has parked it. The count of 0 leaves its retry to an operator.
+            failure = Failure(
+                method=record.then,
+                target=record.origin,
+                user=record.caller.user,
+                name=record.caller.name,
+                error=Refusal("plugin_error", failed.reason, incident=failed.incident),
+                count=0,
+                is_parked=True,
+            )
+        self._executor.retries.restore(_Then(oid, self, record, result, 0), failure)
+
+    def _interrupt_held(self, oid: int, record: Continuation) -> None:
+        """End what has awaited work in the former primary's memory; see `hold`."""
+        if record.question is None:
+            where = format_oid(record.origin)
+            self._outcomes.dispatcher.report(f"a parked `then` at {where} was only in memory, and is lost")
+            lost = CallObject(
+                target=record.origin, method="then", arguments={}, caller=record.caller, continuation=0
+            )
+            self._executor.list_lost(lost, "it was only in the memory of the former primary")
+        # Later, because plugins have no time limit or crash guard while the group loads.
+        self._router.send_later(oid, Return(oid, None, INTERRUPTED))
 
     def _index(self, oid: int, continuation: Continuation) -> None:
         if continuation.then:
@@ -199,7 +199,9 @@ class Calls:
         self._objects.delete(oid, Continuation.KIND)
         if continuation.parked is not None:
             self._executor.retries.forget(oid)
-        if (oids := self._by_origin.get(origin := continuation.moving_id or continuation.origin)) is not None:
+        origin = continuation.moving_id or continuation.origin
+        oids = self._by_origin.get(origin)
+        if oids is not None:
             oids.discard(oid)
             if not oids:
                 del self._by_origin[origin]
@@ -211,12 +213,14 @@ class Calls:
 
     def cancel(self, oid: int, error: Refusal) -> None:
         """Drop the `then` of a continuation and its arguments. Its request still awaits the result."""
-        if (record := self._objects.get(oid, Continuation)) is not None and record.then:
-            self._objects.put(oid, replace(record, then="", arguments={}, parked=None, cancelled=error))
-            if record.parked is not None:
-                # Its result has already arrived, so no other `Return` would answer the question.
-                self._executor.retries.forget(oid)
-                self._router.send(oid, Return(oid, None, error))
+        record = self._objects.get(oid, Continuation)
+        if record is None or not record.then:
+            return
+        self._objects.put(oid, replace(record, then="", arguments={}, parked=None, cancelled=error))
+        if record.parked is not None:
+            # Its result has already arrived, so no other `Return` would answer the question.
+            self._executor.retries.forget(oid)
+            self._router.send(oid, Return(oid, None, error))
 
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
@@ -296,7 +300,10 @@ class Calls:
         """
         if not then and question is None:
             return 0
-        oid = self._objects.allocate(partition_of(origin or (question.session if question else 0)))
+        neighbor = origin
+        if not origin and question is not None:
+            neighbor = question.session
+        oid = self._objects.allocate(partition_of(neighbor))
         if then and origin not in self._store:  # the calling handler has deleted it
             continuation = Continuation(
                 origin=origin,
@@ -354,21 +361,24 @@ class Calls:
         invocation = self.invocation(call, me)
         if error is not None:
             invocation.error = error
-        again = call if me == call.target else self.moving.addressed(call, me)
-        outcome = self._executor.execute(invocation, with_failures(again, failures) if failures else again)
+        again: Operation = call if me == call.target else self.moving.addressed(call, me)
+        if failures:
+            again = with_failures(again, failures)
+        outcome = self._executor.execute(invocation, again)
         if outcome is None:
             return
         # `missing_ok` excuses only a missing target, and not another object that the method has looked for.
         if outcome.error is not None and outcome.error.error == "not_found" and me not in self._store:
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
-            outcome.error = None if call.missing_ok else outcome.error
+            if call.missing_ok:
+                outcome.error = None
         self.finish(call, outcome)
 
     def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:
         """Apply the outcome of a call, and return its result to its continuation or to `question`."""
-        request = (
-            PendingRequest.of_call(call.continuation, call.awaited_by) if call.continuation else question
-        )
+        request = question
+        if call.continuation:
+            request = PendingRequest.of_call(call.continuation, call.awaited_by)
         if call.is_visit and not outcome.is_restarted:
             outcome.deferred = False  # a sweep would only count the failure of a call that it awaited
         self._outcomes.apply(outcome, call.caller, request)
@@ -379,17 +389,21 @@ class Calls:
         """Tell operators about an error that no caller will see."""
         is_reported = False
         # `missing_ok` also sets `is_quiet`, but `run` has already removed the one error that it excuses.
-        if (call.missing_ok or not call.is_quiet) and not self._router.quarantined:
+        is_excused = call.is_quiet and not call.missing_ok
+        if not is_excused and not self._router.quarantined:
             is_reported = self._outcomes.dispatcher.report_unheard(
                 call.method, call.target, call.caller, error
             )
         user = call.caller.user
-        if user and self._router.is_local(user) and user not in self._store:
+        is_user_gone = user and self._router.is_local(user) and user not in self._store
+        if is_user_gone:
             call = replace(call, caller=SYSTEM_CALLER)  # the user's erasure may have passed the list already
-        has_waited = bool(call.position)
+        had_no_effect = is_reported and not has_failed
+        # For example, it was queued behind a failing call, and its target was deleted meanwhile.
+        has_waited_in_vain = bool(call.position) and error.error == "not_found"
         if call.sensitive and has_failed:
             self._executor.list_lost(call, "its sensitive arguments must not stay stored", error)
-        elif (is_reported and not has_failed) or (has_waited and error.error == "not_found"):
+        elif had_no_effect or has_waited_in_vain:
             # The error's text can have the name of an erased user.
             self._executor.list_lost(call, reason_of_loss(error), ClientError(error.error, error.error))
 
@@ -426,9 +440,8 @@ class Calls:
         elif continuation.moving_id and continuation.then and continuation.origin not in self._store:
             self._follow(continuation, result)
         else:
-            self._continue(
-                _Then(oid, self, continuation, result, failures), error or self._router.quarantined
-            )
+            work = _Then(oid, self, continuation, result, failures)
+            self._continue(work, error or self._router.quarantined)
 
     def _continue(self, work: _Then, error: ClientError | None) -> None:
         """Run a continuation's `then`, if it has one, and answer its question."""
@@ -449,8 +462,9 @@ class Calls:
                 plugins, policies.CALL, then, continuation.origin, caller, continuation.arguments, given
             )
             invocation.error = error or invocation.error
-            if (outcome := self._executor.execute(invocation, work)) is None:
-                return
+            outcome = self._executor.execute(invocation, work)
+            if outcome is None:
+                return  # the executor keeps it for a later attempt
         elif continuation.cancelled is not None:
             outcome = Outcome(error=error_of(continuation.cancelled))
         else:
@@ -484,7 +498,7 @@ class Calls:
     def keep(self, continuation: Continuation, result: Return, failure: Failure) -> None:
         """Store a failed continuation with its result."""
         error, question = failure.error, continuation.question
-        parked = Parked(
+        failed = Parked(
             incident=error.incident,
             reason=error.reason,
             value=result.value,
@@ -494,12 +508,13 @@ class Calls:
             is_partial=result.is_partial,
             failure=failure,
         )
+        stored = replace(continuation, parked=failed)
         # A retry follows shortly, so those who wait need not be told.
         if not failure.is_parked:
-            self._objects.put(result.continuation, replace(continuation, parked=parked))
+            self._objects.put(result.continuation, stored)
             return
         # The code tells a client that its request can still take effect.
-        self._stall(result.continuation, replace(continuation, parked=parked), replace(error, code="parked"))
+        self._stall(result.continuation, stored, replace(error, code="parked"))
         if question is not None and question.has_key:
             self.keyed_result.emit(question, result, True)
             self._outcomes.apply(Outcome(error=error_of(error)), continuation.caller, question)

@@ -134,9 +134,12 @@ class Executor:
         """Run a handler. Returns None if it will be repeated through `again`."""
         if not invocation.policy.stale_reads and (due := self._due_timers(invocation, again)):
             invocation.partition = partition_of(due.oid)
-            return None if self._block(invocation, due, again) else Outcome(error=due)
-        if self._order.queues and self.queue(invocation, again):
-            return None
+            is_kept = self._block(invocation, due, again)
+            return None if is_kept else Outcome(error=due)
+        if self._order.queues:
+            is_kept = self.queue(invocation, again)
+            if is_kept:
+                return None
         if self._breaker.recent:
             self._apply_breaker(invocation, again)
         if self._backlog.full or self._backlog.remote:
@@ -150,8 +153,10 @@ class Executor:
             return self._restart(invocation, error, again) or outcome
         if isinstance(error, Blocked):
             is_kept = self._block(invocation, error, again)
+        elif outcome.failed and invocation.policy.retries:
+            is_kept = self._fail(invocation, outcome, again)
         else:
-            is_kept = outcome.failed and invocation.policy.retries and self._fail(invocation, outcome, again)
+            is_kept = False
         invocation.error = error
         return None if is_kept else outcome
 
@@ -183,10 +188,10 @@ class Executor:
         whereas work that was already accepted must go on, and the player must still be able to log in.
         """
         policy = invocation.policy
-        if invocation.caller.user and not (policy.retries or policy.is_begun or policy.admits):
-            invocation.barred = self._backlog.barred(
-                invocation.caller.user, invocation.me or 0, self._turn.world_time
-            )
+        user = invocation.caller.user
+        must_go_on = policy.retries or policy.is_begun or policy.admits
+        if user and not must_go_on:
+            invocation.barred = self._backlog.barred(user, invocation.me or 0, self._turn.world_time)
 
     def _apply_breaker(self, invocation: Invocation, again: Again) -> None:
         """Fail a first attempt without running it, if its method has just failed many times.
@@ -211,7 +216,10 @@ class Executor:
         # A handler without an object cannot be called, and one that has borrowed is a transaction already.
         if me is None or invocation.borrowed is not None:
             return None
-        may_fail = policy.from_client or policy.on_failure is OnFailure.DROP
+        rerun = None
+        if needed.chunks:
+            may_fail = policy.from_client or policy.on_failure is OnFailure.DROP
+            rerun = Rerun(needed.chunks, may_fail, None if result is None else asdict(result))
         former = call_of(again)
         call = Call(
             target=self.dispatcher.public_id(me),
@@ -220,9 +228,7 @@ class Executor:
             arguments=invocation.arguments or {},
             then="",
             deferred=True,
-            rerun=Rerun(needed.chunks, may_fail, None if result is None else asdict(result))
-            if needed.chunks
-            else None,
+            rerun=rerun,
             runs_once=not policy.retries,
             sender=former.sender if former else 0,
             position=former.position if former else 0,
@@ -297,9 +303,9 @@ class Executor:
             raise RequestMustWait(obstacle)
 
     def _is_stalled(self, obstacle: Blocked) -> bool:
-        return (
-            obstacle.is_overdue if isinstance(obstacle, DataMissing) else self.loans.is_stalled(obstacle.oid)
-        )
+        if isinstance(obstacle, DataMissing):
+            return obstacle.is_overdue
+        return self.loans.is_stalled(obstacle.oid)
 
     def _as_work(self, again: Again, partition: int) -> Work:
         if isinstance(again, Work):
@@ -336,10 +342,13 @@ class Executor:
         is_request = invocation.policy.follows_timers or (call is not None and call.client_waits)
         due = self.timer_order.obstacle(me, self._turn.now) if is_request else None
         if due is None and me in self.timer_order.queues:
+            # No timer is in its way, but it must not overtake a stored request that waits for one.
             is_stored_then = isinstance(again, Work) and again.operation() is not None
             if is_request or call is not None or is_stored_then:
                 due = self.timer_order.earlier_request(me)
-        return None if due is None or self.has_waited_at(me) else due
+        if due is None or self.has_waited_at(me):
+            return None
+        return due
 
     def _wait_for_timers(self, oid: int, again: Again, *, can_fail: bool) -> None:
         arrived = self._turn.now
@@ -358,11 +367,13 @@ class Executor:
         A handler sends `price=1` and then `price=100`, and the first call times out. If the second ran now,
         the retry would overwrite it.
         """
-        if (call := call_of(again)) is None or not call.sender or invocation.error is not None:
+        call = call_of(again)
+        if call is None or not call.sender or invocation.error is not None:
             return False
         partition = partition_of(invocation.me or 0)
         # A call without a position has just arrived, and is behind all others.
-        if not self._order.must_wait((call.sender, call.target), _position_in(partition, call) or inf):
+        position = _position_in(partition, call) or inf
+        if not self._order.must_wait((call.sender, call.target), position):
             return False
         again = self._positioned(again, partition)
         failure = self._failure(invocation, again, NOT_RUN)
@@ -389,13 +400,16 @@ class Executor:
         name, error, call = invocation.method.name, Refusal.of(outcome.error), call_of(again)
         assert error is not None
         resumed, cause = self.retries.take_resumed(name), cause_of(outcome)
-        # Work that has waited for a loan or moved since its last failure carries the count itself.
-        count = 1 + (resumed.failures if resumed else getattr(again, "failures", 0))
+        if resumed:
+            count = 1 + resumed.failures
+            is_new = resumed.failure.is_queued  # a queued call is resumed too, but for its first attempt
+        else:
+            # Work that has waited for a loan or moved since its last failure carries the count itself.
+            count = 1 + getattr(again, "failures", 0)
+            is_new = count == 1
         client_waits = call is not None and call.client_waits
         verdict = decide(invocation.policy.on_failure, cause, count, client_waits=client_waits)
 
-        # A queued call is resumed too, but this was its first attempt.
-        is_new = resumed.failure.is_queued if resumed else count == 1
         if verdict is not Verdict.RETRY and cause is not Cause.BUG:
             # It has used up its retries, so the method now counts as failing; see `call_order`.
             self._order.failed_at[name] = self._turn.world_time
@@ -403,27 +417,34 @@ class Executor:
         if verdict is Verdict.REPLY:
             return False
 
-        if verdict is Verdict.PARK and is_new and not (error.incident or isinstance(again, Work)):
+        is_parked = verdict is Verdict.PARK
+        is_unreported = is_new and not error.incident and not isinstance(again, Work)
+        if is_parked and is_unreported:
             # The handler has not begun, for example because a reload has removed its method. No incident has
             # told the operator yet.
             self.dispatcher.report(f"{name} is parked: {_reason(error)}")
-        if verdict is Verdict.PARK:
+        if is_parked:
             again = self._detach_from_sweep(again, error)
         again = self._positioned(again, invocation.partition)
-        failure = self._failure(invocation, again, error, count, is_parked=verdict is Verdict.PARK)
+        failure = self._failure(invocation, again, error, count, is_parked=is_parked)
         if resumed and resumed.failures and not resumed.failure.sender:
             # The call has left its queue, and later ones may have run. It must not block the queue again.
             failure = replace(failure, sender=0)
         work = self._unstored(again, invocation.partition, resumed)
-        if not (is_kept := self._keep(work, failure, is_new=is_new)):
-            self._record_loss(work, failure, "too much work is parked already; see `cs-cluster parked list`")
+        is_kept = self._keep(work, failure, is_new=is_new)
+        if is_kept:
+            return True
+        self._record_loss(work, failure, "too much work is parked already; see `cs-cluster parked list`")
         # A run that has left its sweep must not answer a second time, even if it was discarded.
-        return is_kept or (verdict is Verdict.PARK and failure.is_visit)
+        return is_parked and failure.is_visit
 
     def _detach_from_sweep(self, again: Again, error: Refusal) -> Again:
         """Let a `ctx.each` count a run as failed, and go on without it."""
         call = call_of(again)
-        if isinstance(again, Work) or call is None or not (call.is_visit and call.continuation):
+        if isinstance(again, Work) or call is None:
+            return again
+        is_awaited_by_sweep = call.is_visit and call.continuation
+        if not is_awaited_by_sweep:
             return again
         self._router.send(call.continuation, Return(call.continuation, None, error))
         return without_continuation(again)
@@ -466,8 +487,10 @@ class Executor:
         """
         if isinstance(again, Work):
             return again
-        is_known = resumed is not None and isinstance(resumed.work, StoredOperation)
-        record = resumed.work.key if resumed and is_known else self._objects.allocate(partition)
+        if resumed is not None and isinstance(resumed.work, StoredOperation):
+            record = resumed.work.key
+        else:
+            record = self._objects.allocate(partition)
         packed = pack_record(with_failures(again, 0))
         return StoredOperation(record, self._waiters, len(packed), packed)
 
@@ -480,7 +503,9 @@ class Executor:
         # The requests that cause this work run in the user's own group, so that group has to refuse them.
         if is_flood and not self._router.is_local(user):
             self._router.send_volatile(user, BacklogFull(user, method))
-        if is_new and not work.owner and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
+        # A timer has an owner, and is stored whether or not it has failed.
+        needs_room = is_new and not work.owner
+        if needs_room and not self._backlog.has_room(owner, method, work.size + ENTRY_BYTES):
             return False
         work.store(failure)
         delay_s = work.parked_for_s(self._turn.now) if failure.is_parked else RETRY_S.delay(failure.count)
@@ -555,9 +580,8 @@ class Executor:
         if self.retries.due == self.postponed.due == self.loans.due == inf:
             return inf
         # The three sources count in world time, and the caller in Unix time.
-        return max(
-            min(self.retries.due, self.postponed.due, self.loans.due) - self.dispatcher.world_offset, 0.0
-        )
+        due = min(self.retries.due, self.postponed.due, self.loans.due)
+        return max(due - self.dispatcher.world_offset, 0.0)
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Resume kept work until the time slice ends. Its three sources take turns."""

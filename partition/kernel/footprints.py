@@ -29,24 +29,37 @@ def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
         elif kinds.of_image(image) is not None:
             changed.add(format_oid(image.oid))
     for effect in outcome.effects:
-        if type(effect) not in VOLATILE and not getattr(effect, "deferred", False):
-            changed.add(format_oid(effect.target) if isinstance(effect, Call) else IRREVERSIBLE)
+        if type(effect) in VOLATILE:
+            continue
+        if getattr(effect, "deferred", False):
+            continue  # its result will say whether it has changed anything; see `has_committed`
+        if isinstance(effect, Call):
+            changed.add(format_oid(effect.target))
+        else:
+            changed.add(IRREVERSIBLE)
     return frozenset(changed)
 
 
 def compensates(outcome: Outcome, footprint: frozenset[str], kinds: Kinds) -> bool:
     """Whether a failing step has changed something in the footprint of the earlier steps."""
-    return not (footprint - {IRREVERSIBLE}).isdisjoint(footprint_of(outcome, kinds))
+    reversible = footprint - {IRREVERSIBLE}
+    return not reversible.isdisjoint(footprint_of(outcome, kinds))
 
 
 def has_committed(result: Return) -> bool:
     """Whether a call has made changes that sending it again would repeat."""
-    return result.is_partial or not (reports_failure(result) or result.unchanged)
+    if result.is_partial:
+        return True  # it has failed, but an earlier step has committed
+    if reports_failure(result):
+        return False
+    return not result.unchanged
 
 
 def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:
     kind = kinds.of_image(after)
     defaults = kind.defaults() if kind is not None else {}
-    old = {**defaults, **(read_fields(before) if before.data is not None else {})}
+    old = dict(defaults)
+    if before.data is not None:
+        old.update(read_fields(before))
     new = {**defaults, **read_fields(after)}
     return {f"me.{name}" for name, value in new.items() if old.get(name) != value}

@@ -43,8 +43,10 @@ class LateRefusals:
         """
         dispatcher = self._dispatcher
         error = outcome.error
-        if error is None or not outcome.is_raised or outcome.failed or outcome.is_skipped:
-            return
+        if error is None or not outcome.is_raised:
+            return  # a `then` that returns its refusal says that nothing is lost
+        if outcome.failed or outcome.is_skipped:
+            return  # the error is no refusal by the game
         if then.target not in dispatcher.store:
             return
         method = dispatcher.plugins.internals[then.method]

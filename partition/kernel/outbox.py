@@ -109,21 +109,25 @@ class Outbox:
         True.
         """
         group = self._targets.setdefault(target, _Target())
-        renumber = not group.synchronized and cursor > group.loaded
-        if not renumber:
-            self.confirmed(target, cursor)
-        else:
+        has_lost_numbers = not group.synchronized and cursor > group.loaded
+        if has_lost_numbers:
             self.confirmed(target, group.loaded)
-            outbox_messages = [(oid, body) for _, oid, body in group.unconfirmed]
-            group.unconfirmed = deque(
-                (n, oid, body) for n, (oid, body) in enumerate(outbox_messages, cursor + 1)
-            )
-            for number, oid, body in group.unconfirmed:
-                self._write(target, number, oid, body)
-                self._objects.turn.outbox_message(target, number, body)
-            group.last = cursor + len(outbox_messages)
+            self._renumber(target, after=cursor)
+        else:
+            self.confirmed(target, cursor)
         group.synchronized = True
-        return renumber
+        return has_lost_numbers
+
+    def _renumber(self, target: int, after: int) -> None:
+        """Store and send the unconfirmed messages again, under the numbers that follow `after`."""
+        group = self._targets[target]
+        messages, group.unconfirmed = group.unconfirmed, deque()
+        group.last = after
+        for _, oid, body in messages:
+            group.last += 1
+            group.unconfirmed.append((group.last, oid, body))
+            self._write(target, group.last, oid, body)
+            self._objects.turn.outbox_message(target, group.last, body)
 
     def recall(self, target: int, cursor: int) -> list[bytes]:
         """Handle the start of a stream to a target that has split, and rejects everything sent earlier.
@@ -132,9 +136,13 @@ class Outbox:
         target reuse their numbers.
         """
         group = self._targets.setdefault(target, _Target())
-        self.confirmed(target, cursor if group.synchronized else min(cursor, group.loaded))
+        executed = cursor
+        if not group.synchronized:
+            # This primary has sent nothing yet, so a higher cursor counts messages from a log that was lost.
+            executed = min(cursor, group.loaded)
+        self.confirmed(target, executed)
         bodies = [body for _, _, body in group.unconfirmed]
-        self.confirmed(target, group.last)
+        self.confirmed(target, group.last)  # deletes the recalled messages
         self._targets[target] = _Target(cursor, cursor, synchronized=True)
         self._write_last(target, cursor)
         return bodies

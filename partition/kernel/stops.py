@@ -75,7 +75,9 @@ class Stops:
         was running. Without one, every expiry starts over.
         """
         now = self._loaded_at = self._turn.now
-        stored = self._objects.get(self._oid, StoredStops) or StoredStops(at=max(known_times, default=0.0))
+        stored = self._objects.get(self._oid, StoredStops)
+        if stored is None:
+            stored = StoredStops(at=max(known_times, default=0.0))
         # A clock that is set back cancels the stop that it caused by running ahead.
         stops = [(start, min(end, now)) for start, end in stored.stops if start < now]
         self._stops = tuple(stops)

@@ -126,7 +126,8 @@ def inherited(images: Iterable[Image], first_partition: int) -> list[Image]:
     by_source: dict[Source, Suspect] = {}
     for suspect in sorted(_read(images).values(), key=lambda item: (item.quarantined, item.op)):
         boot, connection, _ = suspect.source
-        if boot or not connection:
+        is_outbox_message = boot == 0 and connection != 0
+        if not is_outbox_message:
             by_source[suspect.source] = suspect
     slots = enumerate([*by_source.values()][-MAX_SUSPECTS:])
     return [

@@ -101,8 +101,10 @@ class TimerRuns:
     def fire(self, timer: Timer, guard: CrashGuard, failures: int = 0) -> None:
         """Run a timer, or start its transaction, unless it has to wait for an earlier one."""
         # A retry has had its turn. Queuing it again would forget its failures, and it would never be parked.
-        if not failures and self._order.holds(timer):
-            return
+        if not failures:
+            is_queued = self._order.holds(timer)
+            if is_queued:
+                return
         dispatcher, name = self.dispatcher, timer.method
         invocation = stored_call(
             dispatcher.plugins, TIMER, name, timer.target, SYSTEM_CALLER, timer.arguments
@@ -110,9 +112,12 @@ class TimerRuns:
         method = invocation.method
         # The key includes the version, so that a fixed plugin may run the timer again.
         key = key_of("timer", format_oid(timer.oid), method.plugin, method.version)
-        invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
-        invocation.error = invocation.error or self._calls.moving.unavailable(timer.target)
-        if (outcome := self.attempt(timer, invocation, failures)) is None:
+        if invocation.error is None:
+            invocation.error = guarded(guard, key, name, method.plugin, method.version)
+        if invocation.error is None:
+            invocation.error = self._calls.moving.unavailable(timer.target)
+        outcome = self.attempt(timer, invocation, failures)
+        if outcome is None:
             return
         # Undo expects a timer to be consumed in the first transaction of its action.
         is_consumed = not outcome.is_restarted
@@ -121,7 +126,8 @@ class TimerRuns:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is None or timer.target not in dispatcher.store:
             return
-        if dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error):
+        is_reported = dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
+        if is_reported:
             self.list_lost(timer, outcome.error)
 
     def list_lost(self, timer: Timer, error: ClientError) -> None:
@@ -148,7 +154,8 @@ class TimerRuns:
         self._running = None
         if outcome is None or outcome.is_skipped or outcome.is_restarted:
             self.timers.put_back(timer)
-            (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
+            if previous_images := self.dispatcher.store.previous_images:
+                previous_images.pop(timer.oid, None)  # the history must not show the removal
             entry = self._outcomes.executor.retries.entries.get(timer.oid)
             if entry is not None and entry.failure.is_parked:
                 self.timers.let_overtake(timer)
@@ -216,9 +223,12 @@ class _DueTimer(Work):
         return self.timer.target
 
     def parked_for_s(self, now: float) -> float:
-        if not (period_s := self.timer.every_s):
+        period_s = self.timer.every_s
+        if not period_s:
             return inf
-        return self.timer.first_after(now + max(MIN_PARKED_PERIOD_S - period_s, 0.0)) - now + ROUNDING_S
+        skipped_s = max(MIN_PARKED_PERIOD_S - period_s, 0.0)
+        next_run = self.timer.first_after(now + skipped_s)
+        return next_run - now + ROUNDING_S
 
     def plain_arguments(self) -> Fields:
         return self.timer.arguments

@@ -84,7 +84,9 @@ def _stored(timer: Timer) -> Message:
         stored["is_paid"] = True
     if timer.ancestry:
         stored["ancestry"] = timer.ancestry
-    return {**stored, "every_s": timer.every_s} if timer.every_s else stored
+    if timer.every_s:
+        stored["every_s"] = timer.every_s
+    return stored
 
 
 class Timers:
@@ -222,13 +224,16 @@ class Timers:
         )
         if timer.every_s:
             timer = replace(timer, in_period=set_after(timer.due, timer.every_s) < self._objects.turn.now)
-        is_paid = change.is_paid or (former is not None and former.is_paid)
+        replaces_paid_timer = former is not None and former.is_paid
+        is_paid = change.is_paid or replaces_paid_timer
         if is_paid and self._dispatcher.level >= FeatureLevel.RESTORES:
             timer = replace(timer, is_paid=True)
         if former and _work_of(former) == _work_of(timer):
             ancestry = former.identity  # a game may set the same timer at each login
-        # IDs alone are not unique: a restored game, or another cluster, assigns them again.
-        self._put(self._with_ancestry(timer, ancestry or derive(oid, self._objects.turn.now)))
+        if not ancestry:
+            # IDs alone are not unique: a restored game, or another cluster, assigns them again.
+            ancestry = derive(oid, self._objects.turn.now)
+        self._put(self._with_ancestry(timer, ancestry))
 
     def _with_ancestry(self, timer: Timer, ancestry: int) -> Timer:
         if self._dispatcher.level < FeatureLevel.RESTORES:

@@ -168,13 +168,20 @@ class Transients:
         outdated, current_shapes = [], set()
         for snapshot in self._read(partition):
             oid, image = snapshot.of, store.image(snapshot.of)
-            if image is None or (shape := (image.kind, snapshot.schema, *snapshot.fields)) in current_shapes:
+            if image is None:
                 continue
-            kind, writer = kinds.of_image(image), former.of_image(image)
-            if kind is None or store.supersedes_snapshot(oid) or (values := self.values_of(oid)) is None:
+            shape = (image.kind, snapshot.schema, *snapshot.fields)
+            if shape in current_shapes:
+                continue  # an earlier snapshot of this shape needed no conversion
+            kind = kinds.of_image(image)
+            if kind is None or store.supersedes_snapshot(oid):
                 continue
-            if writer is not None and values.schema in (0, writer.schema):
-                values = TransientValues(values.values, writer.schema, writer)
+            values = self.values_of(oid)
+            if values is None:
+                continue
+            former_kind = former.of_image(image)
+            if former_kind is not None and values.schema in (0, former_kind.schema):
+                values = TransientValues(values.values, former_kind.schema, former_kind)
             if values.need_conversion(kind):
                 store.restore_later(oid, values)
                 outdated.append(oid)
@@ -206,8 +213,10 @@ class Transients:
         conversion, image = store.take_converted(oid), store.image(oid)
         if conversion is None or image is None:
             return
-        if conversion.image is not None and not self._loans.defer_conversion(oid, conversion):
-            self._objects.place(conversion.image)
+        if conversion.image is not None:
+            is_lent = self._loans.defer_conversion(oid, conversion)
+            if not is_lent:
+                self._objects.place(conversion.image)
         store.load_with(oid, conversion.values)
         if store.transients_of(oid) is None:
             self.forget(oid)
@@ -237,20 +246,20 @@ class Transients:
     # --- saving ---
 
     def adopt(self, oid: int, values: TransientValues) -> None:
-        """Store the transient fields of an entity that has arrived, even if no attached plugin can read
-        them.
-        """
+        """Store the transient fields of an entity that has arrived, even if no plugin can read them."""
         snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
         self._objects.put(snapshot, StoredSnapshot(oid, dict(values.values), values.schema))
         image = self._store.image(oid)
         kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
-        if kind is None or values.need_conversion(kind):
-            self._store.restore_later(oid, values)
-            if kind is not None and values.schema <= kind.readable_schemas()[-1]:
-                self._convert_object(oid)
-                self.save(partition_of(oid))
-        else:
+        if kind is not None and not values.need_conversion(kind):
             self._store.unload(oid)
+            return
+        self._store.restore_later(oid, values)
+        # During a reload, it can come from a group that already runs a version with a later schema.
+        is_readable = kind is not None and values.schema <= kind.readable_schemas()[-1]
+        if is_readable:
+            self._convert_object(oid)
+            self.save(partition_of(oid))
 
     def forget(self, oid: int) -> None:
         """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
@@ -269,9 +278,11 @@ class Transients:
             return 0
         if self.is_converting:
             self._index(partition)
-        if self.too_large and not retry and (postponed := oids & self.too_large):
-            self.unsaved[partition] = postponed
-            oids -= postponed
+        if self.too_large and not retry:
+            postponed = oids & self.too_large
+            if postponed:
+                self.unsaved[partition] = postponed
+                oids -= postponed
         pending = self._save_paged(oids) if self._paged else oids
         for oid, data in self._save_small(partition, pending):
             self._save_large(oid, data)
@@ -330,7 +341,11 @@ class Transients:
         if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES:
             self._delete_unpaged(oid)
             self._save_parts(oid, self._start_paging(oid), *state)
-        elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):
+            return
+        if data == self._stored_data(snapshot):
+            return
+        fits = self._check_size(oid, len(data), len(data))
+        if fits:
             if snapshot is None:
                 snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
             self._objects.place(Image(snapshot, TRANSIENT, 1, data))

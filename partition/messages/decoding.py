@@ -129,14 +129,14 @@ def _legacy(body: bytes) -> Operation | None:
             fields = {**stored["sessions"][0], **stored, "op": "room.join", "number": 0}
             return msgspec.convert({**fields, "present": stored.get("present") or []}, Join)
         if op == "room.entered":
-            (session, place, _), refused = stored["sessions"][0], stored["error"] is not None
+            session, place, _ = stored["sessions"][0]
             question = msgspec.convert(stored["question"], PendingRequest | None)
             error = msgspec.convert(stored["error"], Refusal | None)
             return Joined(
                 session=session,
                 number=0,
                 room=stored["room"],
-                inside=not refused,
+                inside=error is None,
                 binding=tuple(place),
                 searched=False,
                 question=question,

@@ -146,4 +146,7 @@ def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, byt
             yield group, pack_record(replace(operation, sessions=sessions))
         return
     receiver = receiver_of(operation)
-    yield (former if receiver is None else groups.of(receiver)), body
+    if receiver is None:
+        yield former, body
+    else:
+        yield groups.of(receiver), body

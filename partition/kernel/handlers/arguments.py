@@ -210,7 +210,8 @@ class Signature(Struct, frozen=True):
             try:
                 if parameter.name in named:
                     named[parameter.name] = parameter.decoded(named[parameter.name])
-                elif (position := position - 1) >= 0:
+                elif position > 0:
+                    position -= 1
                     values[position] = parameter.decoded(values[position])
             except ValueError as error:
                 raise ClientError("bad_argument", self._wrong(parameter.name, _printable(error))) from None
@@ -225,9 +226,7 @@ class Signature(Struct, frozen=True):
         """Like `outgoing_argument`, but a large integer is no ObjectId if its parameter takes numbers."""
         if type(value) is int and value > LARGEST_INTEGER and not self.is_legacy:
             for parameter in self.parameters:
-                options = options_of(read_annotation(parameter.annotation)) if parameter.name == name else ()
-                names = {option.name for option in options if isinstance(option, Primitive)}
-                if names & {"integer", "number"} and not names & {"id", "reference"}:
+                if parameter.name == name and _takes_numbers_but_no_ids(parameter):
                     problem = "an integer must be within ±(2^53-1); send larger ones as strings"
                     raise TypeError(self._wrong(name, problem))
         return outgoing_argument(name, value)
@@ -351,6 +350,14 @@ class Signature(Struct, frozen=True):
     def takes(self, name: str) -> bool:
         """Whether the callback declares an argument of this name."""
         return name in map(_name_of, self.parameters)
+
+
+def _takes_numbers_but_no_ids(parameter: Parameter) -> bool:
+    options = options_of(read_annotation(parameter.annotation))
+    primitives = {option.name for option in options if isinstance(option, Primitive)}
+    if primitives & {"id", "reference"}:
+        return False
+    return bool(primitives & {"integer", "number"})
 
 
 def _printable(error: ValueError) -> str:

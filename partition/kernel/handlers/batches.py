@@ -103,9 +103,9 @@ class Batch(Struct, gc=False):
                 break
             if effects:
                 # The same applies to effects, except changes of views, which most movement causes.
-                if len(effects) > MAX_SHARED_EFFECTS or any(
-                    type(e) is not SetView for e in effects[checked:]
-                ):
+                if len(effects) > MAX_SHARED_EFFECTS:
+                    break
+                if any(type(effect) is not SetView for effect in effects[checked:]):
                     break
                 checked = len(effects)
             previous, step, now = step.method, steps[index + 1], clock()

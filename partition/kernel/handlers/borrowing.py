@@ -49,7 +49,10 @@ def wanted_objects(
         else:
             value = method.signature.convert(parameter, arguments)
         for oid in _ids_in(value):
-            wanted[oid] = tuple(kind for kind in kinds if kind in wanted[oid]) if oid in wanted else kinds
+            if oid in wanted:  # two parameters name the same object, so its kind must suit both
+                wanted[oid] = tuple(kind for kind in kinds if kind in wanted[oid])
+            else:
+                wanted[oid] = kinds
     wanted.pop(me, None)
     if len(wanted) > BORROWED_OBJECTS:
         reason = f"{method.name}: a transaction can borrow {BORROWED_OBJECTS} objects, not {len(wanted)}"

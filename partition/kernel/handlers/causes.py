@@ -34,6 +34,8 @@ CHANGE_BYTES: Final = 96
 _VERSION: Final = 7 << 76 | 2 << 62
 _RANDOM: Final = ~(0xF << 76 | 3 << 62)
 """The bits of a UUID that RFC 9562 leaves to version 7, besides the time."""
+_NEXT_VERSION: Final = 1 << 76
+"""Adding this turns version 7 into version 8."""
 _SILENT: Final = 1 << 75
 
 
@@ -44,8 +46,10 @@ def new_action(now: float, random: Random) -> int:
 
 def new_payment(now: float, random: Random, *, is_silent: bool = False) -> bytes:
     """Return the ID of a new payment."""
-    number = (new_action(now, random) + (1 << 76)) & ~_SILENT
-    return (number | _SILENT if is_silent else number).to_bytes(16, "big")
+    number = (new_action(now, random) + _NEXT_VERSION) & ~_SILENT
+    if is_silent:
+        number |= _SILENT
+    return number.to_bytes(16, "big")
 
 
 def is_silent(payment: bytes) -> bool:

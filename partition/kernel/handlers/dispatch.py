@@ -182,19 +182,20 @@ class BaseDispatcher(ABC):
             invocation.partition = me >> 48
         if (snapshots := self.store.snapshots) is not None and snapshots.is_converting:
             snapshots.open(invocation.partition)  # now, because the time limit must not interrupt it
-        if (invocation.arguments is not None or me in self.store.lent) and (
-            refusal := self._admit(invocation)
-        ):
-            return refusal
+        if invocation.arguments is not None or me in self.store.lent:
+            refusal = self._admit(invocation)
+            if refusal is not None:
+                return refusal
         # A monster's `think` has no client to blame for a hang, and its tick has a crash guard already.
         has_client = not policy.is_direct or caller is not SYSTEM_CALLER
-        if has_client and (quarantined := self._hang_guard.enter_callback(method, caller)) is not None:
-            return Outcome(error=quarantined, failed=True)
+        if has_client:
+            quarantined = self._hang_guard.enter_callback(method, caller)
+            if quarantined is not None:
+                return Outcome(error=quarantined, failed=True)
         self.runs += 1
         if method.payment:
-            caller = replace(
-                caller, action=new_payment(now, self.random, is_silent=method.payment == "refund")
-            )
+            payment = new_payment(now, self.random, is_silent=method.payment == "refund")
+            caller = replace(caller, action=payment)
         plugins = self.plugins
         transaction = Transaction(self.store, plugins.kinds, invocation.partition)
         context = self._new_context(
@@ -250,18 +251,23 @@ class BaseDispatcher(ABC):
                     positional, invocation.keywords = signature.bind_internal(arguments, invocation.result)
             except ClientError as error:
                 return Outcome(error=error.with_traceback(None), failed=not policy.from_client)
-            invocation.positional = (
-                [*invocation.positional, *positional] if invocation.positional else positional
-            )
+            if invocation.positional:  # the server's own arguments come first, such as a room's `member`
+                positional = [*invocation.positional, *positional]
+            invocation.positional = positional
             if signature.borrows and invocation.borrowed is None:
                 if policy.is_direct:  # it was queued before a reload gave its method such a parameter
                     return Outcome(error=ClientError("bad_argument", cannot_borrow(method)), failed=True)
                 return Outcome(error=MustBorrow({}))
         if me not in self.store.lent:
             return None
+        if not policy.stale_reads:
+            return Outcome(error=ObjectLent(me))
         # A tick may go on while its object is lent to a trade, but not past a handler that waits for it.
-        interceptor, has_deferred = self.plugins.interceptor, self.store.lent[me]
-        if policy.stale_reads and (not has_deferred or (interceptor and interceptor.may_overtake(method))):
+        has_waiting_handler = self.store.lent[me]
+        if not has_waiting_handler:
+            return None
+        interceptor = self.plugins.interceptor
+        if interceptor and interceptor.may_overtake(method):
             return None
         return Outcome(error=ObjectLent(me))
 
@@ -314,12 +320,11 @@ class BaseDispatcher(ABC):
         )
         if context.participant is not None:
             context.participant.write()
-        if (
-            self.store.lent
-            and (not policy.stale_reads or any_durable(effects))
-            and (used := transaction.conflict())
-        ):
-            raise used  # it has read a lent purse, say, and would act on gold that the borrower may spend
+        if self.store.lent:
+            needs_current_values = not policy.stale_reads or any_durable(effects)
+            if needs_current_values and (conflict := transaction.conflict()):
+                # It has read a lent purse, say, and would act on gold that the borrower may spend.
+                raise conflict
         outcome = Outcome(effects, transaction.partition)
         outcome.has_stored_cause = policy.is_stored
         if value is not None:
@@ -340,13 +345,11 @@ class BaseDispatcher(ABC):
         if transaction.borrowed:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):
-            mark_payment(
-                outcome,
-                caller,
-                context.method.name,
-                [*targets, *(each.live for each in transaction.borrowed.values())],
-            )
-        return outcome if self.causes is None else self._record_run(outcome, caller, context.method, targets)
+            reached = [*targets, *(each.live for each in transaction.borrowed.values())]
+            mark_payment(outcome, caller, context.method.name, reached)
+        if self.causes is None:
+            return outcome
+        return self._record_run(outcome, caller, context.method, targets)
 
     def _record_run(
         self, outcome: Outcome, caller: Caller, method: Method, targets: Iterable[Object]
@@ -355,7 +358,8 @@ class BaseDispatcher(ABC):
         if not (outcome.images or outcome.effects or outcome.edits):
             return outcome
         interceptor = self.plugins.interceptor
-        if interceptor and not (caller.user or caller.action):
+        begins_action_without_user = not caller.user and not caller.action
+        if interceptor and begins_action_without_user:
             for target in targets:
                 caller = interceptor.with_source(caller, method, target)
         return self.record_cause(outcome, caller, method.name)
@@ -369,25 +373,25 @@ class BaseDispatcher(ABC):
         context.transaction.roll_back(has_crashed=not isinstance(error, ClientError))
         if isinstance(error, KeyboardInterrupt):
             raise error
-        if self.store.lent and not invocation.policy.stale_reads and (used := context.transaction.conflict()):
-            return Outcome(error=used)  # it may have failed because of the old values
+        if self.store.lent and not invocation.policy.stale_reads:
+            conflict = context.transaction.conflict()
+            if conflict:
+                return Outcome(error=conflict)  # it may have failed because of a lent object's old values
         if (batch := invocation.batch) is not None:
             batch.fail(error)
             if not batch.is_reported:
                 # An earlier input of this transaction may be at fault, so the steps are run again.
                 return Outcome(failed=True)
         error = _first_cause(context, error)
-        if isinstance(error, UndeclaredKind) and (
-            invocation.policy is TIMER or invocation.result is not None
-        ):
+        is_timer_or_then = invocation.policy is TIMER or invocation.result is not None
+        if isinstance(error, UndeclaredKind) and is_timer_or_then:
             # The object's own work is parked until its kind returns. Any other caller gets `not_found`.
             reason = f"{error.reason}; declare its kind again, or rename it with plugin.migrate(kinds=…)"
             return Outcome(error=ClientError("unknown_method", reason), failed=True)
-        if isinstance(error, InvalidName) and (context.caller.user or context.runs_again or context.address):
+        if isinstance(error, InvalidName) and _has_client(context):
             # The name probably came from a client, which must not be able to cause incidents.
-            return Outcome(
-                error=ClientError("bad_argument", str(error), code=InvalidName.CODE), is_raised=True
-            )
+            refusal = ClientError("bad_argument", str(error), code=InvalidName.CODE)
+            return Outcome(error=refusal, is_raised=True)
         return Outcome(
             partition=context.transaction.partition,
             error=self._client_error(context.method, error, context.started),
@@ -424,6 +428,11 @@ class BaseDispatcher(ABC):
             return self._incidents.report(method, fault)
         error.__traceback__ = error.__context__ = error.__cause__ = None
         return error
+
+
+def _has_client(context: HandlerContext) -> bool:
+    """Whether a client has caused a handler. A login or an anonymous HTTP request has no user."""
+    return bool(context.caller.user or context.runs_again or context.address)
 
 
 def _first_cause(context: HandlerContext, error: BaseException) -> BaseException:

@@ -47,9 +47,13 @@ def without_envelope(then: Method, result: Result) -> tuple[Method, Result]:
 
     def run(*positional: Any, **keywords: Any) -> Any:
         value = then.function(*positional, **keywords)
-        inner: Any = value.value if isinstance(value, Result) and value.ok else value
+        returned: Any = value
+        if isinstance(value, Result) and value.ok:
+            returned = value.value
         given: Any = keywords.get("result")
-        return Envelope(inner) if given is not None and inner is given.value else value
+        if given is not None and returned is given.value:
+            return Envelope(returned)
+        return value
 
     return replace(then, function=run), Result(dict(envelope))
 
@@ -68,8 +72,12 @@ def reply_fields(result: Value) -> Message:
 
 def is_error_response(result: Value) -> bool:
     """Whether a result is an `HttpResponse` whose status reports a failure."""
-    response = result.get(RESPONSE) if isinstance(result, Envelope) else None
-    status = response.get("status") if isinstance(response, dict) else None
+    if not isinstance(result, Envelope):
+        return False
+    response = result.get(RESPONSE)
+    if not isinstance(response, dict):
+        return False
+    status = response.get("status")
     return isinstance(status, int) and status >= HTTPStatus.BAD_REQUEST
 
 

@@ -17,9 +17,11 @@ from partition.objects.schema.kinds import USER
 def mark_payment(outcome: Outcome, caller: Caller, handler: str, targets: Iterable[Object]) -> None:
     """Pass a payment's ID on to the effects, and name the payer once the payment has reached a user."""
     outcome.caller = caller
+    if is_silent(caller.action) or not _delivers(outcome):
+        return
     for target in targets:
         is_user = target.oid == named_id(USER, target.named)
-        if is_user and not is_silent(caller.action) and _delivers(outcome):
+        if is_user:
             outcome.payers += (target.oid,)
             _record_unrepeatable(outcome, caller, handler, target)
 
@@ -44,7 +46,10 @@ def _delivers(outcome: Outcome) -> bool:
     """Whether a step of a payment has accepted it. A step that waits for a verification has not."""
     if outcome.error is not None or is_error_response(outcome.result):
         return False
-    awaited = (effect for effect in outcome.effects if getattr(effect, "deferred", False))
-    return all(
-        bool(outcome.images or outcome.edits) and not getattr(effect, "then", "") for effect in awaited
-    )
+    awaited = [effect for effect in outcome.effects if getattr(effect, "deferred", False)]
+    if not awaited:
+        return True
+    if any(getattr(effect, "then", "") for effect in awaited):
+        return False  # the `then` can still refuse, for example after a check of the receipt
+    # It returns the Reply of other work. Without changes of its own, it has only passed the payment on.
+    return bool(outcome.images or outcome.edits)

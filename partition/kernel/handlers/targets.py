@@ -39,11 +39,11 @@ def open_target(
     if not isinstance(target, cls):
         declared = plugins.kinds.by_class.get(cls)
         expected = declared.name if declared else cls.__name__
-        is_undeclared = type(target) is Object and me != named_id(USER, target.named)
-        raise (UndeclaredKind if is_undeclared else ClientError)(
-            "not_found",
-            f"{method.name}: object {format_oid(me)} is not of kind {expected}",
-        )
+        reason = f"{method.name}: object {format_oid(me)} is not of kind {expected}"
+        is_user = me == named_id(USER, target.named)
+        if type(target) is Object and not is_user:
+            raise UndeclaredKind("not_found", reason)
+        raise ClientError("not_found", reason)
     if named and target.named != named:
         raise id_taken(me, named)
     return target

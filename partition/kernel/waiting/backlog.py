@@ -41,6 +41,7 @@ class Backlog:
         """Whether the worker was at its memory limit when work last failed."""
         self._by_owner: dict[int, Counter[str]] = {}
         self._of_users = Counter[tuple[str, bool]]()
+        """The bytes of all users together, by method and by whether the calls are only queued."""
         self.remote: dict[int, tuple[frozenset[str], float]] = {}
         """The methods that other groups have barred for a user, and until when; the oldest first."""
 
@@ -48,24 +49,37 @@ class Backlog:
         """Add bytes, or subtract them if `size` is negative."""
         by_method = self._by_owner.setdefault(owner, Counter())
         by_method[method] += size
-        self._of_users[method, owner < 0] += size * is_user
+        if is_user:
+            self._of_users[method, _is_queued(owner)] += size
         if not by_method[method]:
             del by_method[method]
         if not by_method:
             del self._by_owner[owner]
-        limit = 0 if self.is_memory_short else QUEUED_REFUSAL_BYTES if owner < 0 else PARKED_REFUSAL_BYTES
-        if owner not in NOBODY and (full := {name for name, used in by_method.items() if used > limit}):
+        if owner in NOBODY:
+            return  # there is no player whose requests could be refused
+        limit = self._refusal_bytes(owner)
+        full = {name for name, used in by_method.items() if used > limit}
+        if full:
             self.full[owner] = full
         else:
             self.full.pop(owner, None)
 
+    def _refusal_bytes(self, owner: int) -> int:
+        if self.is_memory_short:
+            return 0
+        return QUEUED_REFUSAL_BYTES if _is_queued(owner) else PARKED_REFUSAL_BYTES
+
     def has_room(self, owner: int, method: str, size: int) -> bool:
         """Whether more can be kept. No number of other players can use up a user's reserve."""
-        used = size + (self._by_owner[owner][method] if owner in self._by_owner else 0)
+        used = size
+        if owner in self._by_owner:
+            used += self._by_owner[owner][method]
         if owner in NOBODY:
             return used <= PARKED_BYTES
-        is_crowded = self._of_users[method, owner < 0] >= PARKED_BYTES
-        return used <= (PARKED_RESERVE_BYTES if is_crowded else PARKED_BYTES_PER_USER)
+        is_crowded = self._of_users[method, _is_queued(owner)] >= PARKED_BYTES
+        if is_crowded:
+            return used <= PARKED_RESERVE_BYTES
+        return used <= PARKED_BYTES_PER_USER
 
     def bar(self, user: int, method: str, now: float) -> None:
         """Note another group's report."""
@@ -74,7 +88,17 @@ class Backlog:
 
     def barred(self, user: int, target: int, now: float) -> set[str]:
         """Return the methods for which a user or an object has too much work."""
-        while self.remote and next(iter(self.remote.values()))[1] < now:
-            del self.remote[next(iter(self.remote))]
-        local = {method for owner in (user, ~user, target) for method in self.full.get(owner, ())}
-        return local | self.remote[user][0] if user in self.remote else local
+        while self.remote:
+            oldest, (_, barred_until) = next(iter(self.remote.items()))
+            if barred_until >= now:
+                break
+            del self.remote[oldest]
+        methods = {method for owner in (user, ~user, target) for method in self.full.get(owner, ())}
+        if user in self.remote:
+            remote_methods, _ = self.remote[user]
+            methods |= remote_methods
+        return methods
+
+
+def _is_queued(owner: int) -> bool:
+    return owner < 0

@@ -43,7 +43,9 @@ class CallOrder:
 
     def add(self, pair: Pair, position: int, record: int, now: float) -> None:
         """Index a stored call."""
-        queue = self.queues.get(pair) or self.queues.setdefault(pair, _Queue(now))
+        if pair not in self.queues:
+            self.queues[pair] = _Queue(now)
+        queue = self.queues[pair]
         queue.calls.add((position, record))
         heappush(queue.heap, (position, record))
 

@@ -27,13 +27,19 @@ class CircuitBreaker:
     def count(self, invocation: Invocation, now: float, *, is_timeout: bool) -> None:
         """Note a failure."""
         key = _key(invocation)
-        self.recent[key] = self.recent.pop(key, (0, 0.0))[0] + (TIMEOUT_COST if is_timeout else 1), now
+        cost, _ = self.recent.pop(key, (0, 0.0))  # so that the key moves to the end
+        cost += TIMEOUT_COST if is_timeout else 1
+        self.recent[key] = cost, now
 
     def refusal(self, invocation: Invocation, now: float) -> ClientError | None:
         """Return the error with which an attempt fails without running, if any."""
-        while self.recent and now - next(iter(self.recent.values()))[1] > OPEN_S:
-            del self.recent[next(iter(self.recent))]
-        if self.recent.get(_key(invocation), (0, 0.0))[0] < MAX_COST:
+        while self.recent:
+            oldest, (_, failed_at) = next(iter(self.recent.items()))
+            if now - failed_at <= OPEN_S:
+                break
+            del self.recent[oldest]
+        cost, _ = self.recent.get(_key(invocation), (0, 0.0))
+        if cost < MAX_COST:
             return None
         return ClientError("timeout", f"{invocation.method.name} was put off, because it keeps failing")
 

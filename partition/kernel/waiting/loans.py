@@ -75,10 +75,10 @@ class Lock(Struct):
         """Remove and return the waiter whose turn it is."""
         user, loan = next(iter(self.borrowers)), self.loan
         if loan is not None and loan.user != loan.owner and loan.owner in self.borrowers:
-            user = loan.owner
+            user = loan.owner  # another user had the last turn
         queue = self.borrowers.pop(user)
         if len(queue) > 1:
-            self.borrowers[user] = queue
+            self.borrowers[user] = queue  # behind all other users
         return queue.popleft()
 
 
@@ -97,6 +97,7 @@ class Loans:
         self._waiters = waiters
         self._objects = waiters.objects
         self._lent = store.lent
+        """For each object that handlers must wait for, whether a deferred handler already does."""
         self._turn = waiters.objects.turn
         self.returned: dict[int, None] = {}
         """The objects whose waiters can resume."""
@@ -105,6 +106,7 @@ class Loans:
         self._awaited = 0
         """The object for which the resumed work has to wait next, or 0."""
         self.ready: dict[Hashable, Retry] = {}
+        """The work that waits for no object any more."""
         self.due = inf
         """The world time at which `evict_requests` is needed."""
 
@@ -129,7 +131,9 @@ class Loans:
             self._waiters.resend(lock.holders.popleft())
 
     def _lock(self, body: int, loan: Loan, record: int) -> Lock:
-        lock = self.locks.get(body) or self.locks.setdefault(body, Lock())
+        lock = self.locks.get(body)
+        if lock is None:
+            lock = self.locks[body] = Lock()
         lock.loan, lock.record, lock.since = loan, record, self._turn.world_time
         self.bodies[loan.oid], self._lent[body] = body, False
         self.returned.pop(body, None)
@@ -142,16 +146,17 @@ class Loans:
 
     def defer_conversion(self, body: int, conversion: Conversion) -> bool:
         """Return whether an object is lent. If so, its loan keeps what a reload would store in it."""
-        loan, former = self.loan_of(body), conversion.former
-        if loan is not None and loan.unconverted is None:
+        loan = self.loan_of(body)
+        if loan is None:
+            return False
+        if loan.unconverted is None:  # after two reloads, it keeps the values from before the first
+            former = conversion.former
             removed = sorted(former.values.keys() - conversion.values.keys())
-            lock, unconverted = (
-                self.locks[body],
-                Unconverted(_pack(dict(former.values)), former.schema, removed),
-            )
+            unconverted = Unconverted(_pack(dict(former.values)), former.schema, removed)
+            lock = self.locks[body]
             lock.loan = replace(loan, unconverted=unconverted)
             self._objects.put(lock.record, StoredLoan(body, lock.loan))
-        return loan is not None
+        return True
 
     def end(self, body: int) -> None:
         """Delete a loan, and let the waiters resume."""
@@ -169,7 +174,8 @@ class Loans:
             send(None)
             return
         self._reserved.pop(body, None)
-        loan, waiting = lock.loan if lock.record else None, replace(lock)
+        loan = self.loan_of(body)
+        waiting = replace(lock)  # a copy that keeps the waiters
         lock.operations, lock.retries, lock.holders, lock.borrowers = deque(), {}, deque(), {}
         if loan is not None:
             self.end(body)
@@ -189,7 +195,9 @@ class Loans:
     def is_stalled(self, body: int) -> bool:
         """Whether an object has been lent for so long that clients should not wait for it."""
         lock = self.locks.get(body)
-        return lock is not None and bool(lock.record) and self._turn.world_time - lock.since > STALLED_LOAN_S
+        if lock is None or not lock.record:
+            return False
+        return self._turn.world_time - lock.since > STALLED_LOAN_S
 
     # --- waiting ---
 
@@ -219,7 +227,10 @@ class Loans:
     def retry(self, body: int, key: Hashable, work: Retry) -> None:
         """Call `work` once an object has returned, or soon if it is not lent. Each key waits only once."""
         lock = self.locks.get(body)
-        (self.ready if lock is None else lock.retries)[key] = work
+        if lock is None:
+            self.ready[key] = work
+        else:
+            lock.retries[key] = work
         if body in self._lent:
             self._awaited = body
 
@@ -231,9 +242,8 @@ class Loans:
         for body, lock in self.locks.items():
             if lock.has_requests and self.is_stalled(body):
                 lock.operations, lock.holders = self._evict(lock.operations), self._evict(lock.holders)
-                lock.borrowers = {
-                    user: rest for user, queue in lock.borrowers.items() if (rest := self._evict(queue))
-                }
+                remaining = {user: self._evict(queue) for user, queue in lock.borrowers.items()}
+                lock.borrowers = {user: queue for user, queue in remaining.items() if queue}
                 lock.has_requests = False
             elif lock.has_requests:
                 due = min(due, lock.since + STALLED_LOAN_S)
@@ -251,7 +261,8 @@ class Loans:
     def resume_next(self, guard: CrashGuard) -> None:
         """Resume one waiter. There is one if anything is `ready` or `returned`."""
         if self.ready:
-            self.ready.pop(next(iter(self.ready)))(guard)
+            retry = self.ready.pop(next(iter(self.ready)))
+            retry(guard)
         else:
             self._resume_at(next(iter(self.returned)), guard)
 
@@ -261,13 +272,17 @@ class Loans:
         if lock.operations:
             self._resume(lock.operations.popleft(), body, guard)
         elif lock.retries:
-            lock.retries.pop(next(iter(lock.retries)))(guard)
+            retry = lock.retries.pop(next(iter(lock.retries)))
+            retry(guard)
+        elif lock.holders:
+            self._resume(lock.holders.popleft(), body, guard)
         else:
-            self._resume(lock.holders.popleft() if lock.holders else lock.next_borrower(), body, guard)
+            self._resume(lock.next_borrower(), body, guard)
         if self.locks.get(body) is lock:  # unless the entity has left
             if lock.operations:
                 self._lent[body] = has_deferred
-            if self._awaited not in (0, body) and partition_of(self._awaited) == partition_of(body):
+            has_met_another_loan = self._awaited not in (0, body)
+            if has_met_another_loan and partition_of(self._awaited) == partition_of(body):
                 # It stays first, or two returned objects would pass their waiters back and forth forever.
                 self._reserve(body, self._awaited)
             else:
@@ -283,7 +298,8 @@ class Loans:
         """Free the reserved objects whose handlers no longer wait, or wait for a stalled loan."""
         for body, awaited in list(self._reserved.items()):
             lock = self.locks.get(awaited)
-            if lock is None or not (lock.operations or lock.retries) or self.is_stalled(awaited):
+            has_waiting_handlers = lock is not None and (lock.operations or lock.retries)
+            if not has_waiting_handlers or self.is_stalled(awaited):
                 del self._reserved[body]
                 self._update(body, self.locks[body])
 
@@ -296,7 +312,8 @@ class Loans:
         else:
             self._lent.pop(body, None)
         is_reserved = body in self._reserved
-        if lock.operations or lock.retries or lock.holders or (lock.borrowers and not is_reserved):
+        can_lend = lock.borrowers and not is_reserved
+        if lock.operations or lock.retries or lock.holders or can_lend:
             self.returned[body] = None
             return
         self.returned.pop(body, None)
@@ -314,5 +331,7 @@ class Loans:
             body for body, lock in self.locks.items() if lock.record or lock.operations
         }
         for body, lock in self.locks.items():
-            is_known = body in self.returned or body in self._reserved
-            assert lock.record in self._objects if lock.record else is_known
+            if lock.record:
+                assert lock.record in self._objects
+            else:
+                assert body in self.returned or body in self._reserved

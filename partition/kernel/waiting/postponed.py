@@ -59,7 +59,9 @@ class Postponed:
         self, cause: Hashable, work: Work, delay: Delay | None = None, *, is_awaited: bool = False
     ) -> None:
         """Postpone work. If a client awaits it, it is tried in the next round, so that it can give up."""
-        queue = self._queues.get(cause) or self._queues.setdefault(cause, _Queue())
+        if cause not in self._queues:
+            self._queues[cause] = _Queue()
+        queue = self._queues[cause]
         queue.items[work.key] = work, delay
         if self._is_probing:
             queue.items.move_to_end(work.key, last=False)  # it keeps its place
@@ -90,8 +92,12 @@ class Postponed:
 
     def _begin_round(self) -> None:
         for queue in self._queues.values():
-            self._release(queue, int(min(inf if queue.is_awaited else queue.window, len(queue.items))))
-            queue.window, queue.is_awaited = queue.window * GROWTH, False
+            count = len(queue.items)
+            if not queue.is_awaited:
+                count = int(min(queue.window, count))
+            self._release(queue, count)
+            queue.window *= GROWTH
+            queue.is_awaited = False
         self._queues = {cause: queue for cause, queue in self._queues.items() if queue.items}
         self._probe_at = self._turn.world_time + PROBE_S if self._queues else inf
 

@@ -50,7 +50,9 @@ class Entry(Struct, eq=False):
 
 def owner_of(work: Work, failure: Failure) -> int:
     """Return for whom work counts in the backlog."""
-    return ~failure.user if failure.is_queued else work.owner or failure.user
+    if failure.is_queued:
+        return ~failure.user  # a separate allowance; see `Backlog`
+    return work.owner or failure.user
 
 
 class Retries:
@@ -82,8 +84,11 @@ class Retries:
         """Index failed work, which runs again after a delay."""
         self.forget(work.key)
         size = work.size
-        entry = Entry(work, failure, owner_of(work, failure), size and size + ENTRY_BYTES, failure.count)
-        self.entries[work.key] = self._by_target.setdefault(failure.target, {})[work.key] = entry
+        if size:
+            size += ENTRY_BYTES
+        entry = Entry(work, failure, owner_of(work, failure), size, failure.count)
+        self.entries[work.key] = entry
+        self._by_target.setdefault(failure.target, {})[work.key] = entry
         self._count(entry, 1)
         if failure.is_queued:
             entry.is_behind = True
@@ -123,18 +128,23 @@ class Retries:
 
     def forget(self, key: Hashable) -> None:
         """Remove work from the index, if it is there."""
-        if (entry := self.entries.pop(key, None)) is not None:
-            self._count(entry, -1)
-            del (of_target := self._by_target[entry.failure.target])[key]
-            if not of_target:
-                del self._by_target[entry.failure.target]
-            if entry.failure.is_ordered:
-                self.order.remove(entry.failure.pair, entry.failure.position, entry.work.key)
-                self._advance(entry.failure.pair)
+        entry = self.entries.pop(key, None)
+        if entry is None:
+            return
+        self._count(entry, -1)
+        failure = entry.failure
+        of_target = self._by_target[failure.target]
+        del of_target[key]
+        if not of_target:
+            del self._by_target[failure.target]
+        if failure.is_ordered:
+            self.order.remove(failure.pair, failure.position, entry.work.key)
+            self._advance(failure.pair)
 
     def _count(self, entry: Entry, sign: int) -> None:
         failure = entry.failure
-        self.parked += sign * failure.is_parked
+        if failure.is_parked:
+            self.parked += sign
         if failure.is_visit:
             self.visit_bytes[failure.method] += sign * entry.size
             if failure.is_parked:
@@ -162,7 +172,9 @@ class Retries:
         self.order.failed_at.clear()
         entries = self.entries.values()
         calls = iter(sorted((each for each in entries if each.failure.position), key=position_of))
-        for entry in (next(calls) if each.failure.position else each for each in entries):
+        for entry in entries:
+            if entry.failure.position:
+                entry = next(calls)  # the place of a call goes to the earliest call that has none yet
             if not entry.work.needs_operator(entry.failure):
                 entry.failures = 0
                 self._schedule(entry, -inf)
@@ -182,7 +194,9 @@ class Retries:
             if not entry.is_behind:
                 self.resume(entry, guard)
         pauses = (self._paused_until.get(method, -inf) for method in self._ready)
-        self.due = min(self._delayed[0][0] if self._delayed else inf, min(pauses, default=inf))
+        self.due = min(pauses, default=inf)
+        if self._delayed:
+            self.due = min(self.due, self._delayed[0][0])
 
     def _take_due(self, now: float) -> Entry | None:
         for method, queue in self._ready.items():

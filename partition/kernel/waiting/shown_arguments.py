@@ -23,11 +23,11 @@ def format_arguments(plugins: MethodTable, name: str, arguments: Mapping[str, An
     """Return the arguments of the method with this name, such as `gold=7, note=(hidden)`."""
     hidden, method = {field for _, field in plugins.kinds.sensitive_fields()}, plugins.called(name)
     types = {each.name: each.declared for each in method.signature.parameters} if method else {}
-    shown = {
-        key: MASK if key in hidden else _shown(value, types.get(key))
-        for key, value in arguments.items()
-        if key != NAME_ARGUMENT
-    }
+    shown = {}
+    for key, value in arguments.items():
+        if key == NAME_ARGUMENT:
+            continue
+        shown[key] = MASK if key in hidden else _shown(value, types.get(key))
     if method and method.signature.takes_result and RESULT in arguments:
         shown[RESULT] = _shown_result(plugins, method.signature, arguments[RESULT], hidden)
     text = ", ".join(f"{key}={value}" for key, value in shown.items())
@@ -58,6 +58,8 @@ def _shown(value: Any, declared: Type | None) -> str:
         case dict(), Record(members=members):
             shown = (f"{each.name}={_shown(value.get(each.name), each.type)}" for each in members)
             return f"({', '.join(shown)})"
-        case (None | int() | float(), _) | (_, Choice() | Primitive("reference" | "id")):
+        case None | int() | float(), _:
+            return str(value)
+        case _, Choice() | Primitive("reference" | "id"):
             return str(value)
     return MASK
