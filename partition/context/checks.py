@@ -79,9 +79,11 @@ def as_check(
         result = function(*positional, **keywords)
         if can_commit and isinstance(result, Result) and not result.ok:
             return result
+        # A function begins with `ctx`, and a method with `self, ctx`.
         context = positional[0] if isinstance(positional[0], RunContext) else positional[1]
-        if isinstance(result, Reply) and Rule.STRICT_CHECKS not in rules and context.only_notifies(result):
-            return None
+        is_unawaited_reply = isinstance(result, Reply) and Rule.STRICT_CHECKS not in rules
+        if is_unawaited_reply and context.only_notifies(result):
+            return None  # an old game may end its check with `return ctx.call(…)`; see `notifications`
         require_consent(function, result, context, rules)
         return result
 

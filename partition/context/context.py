@@ -147,6 +147,7 @@ class RunContext(Context):
         self.closed = False
         self._jobs: Descendants | None = None
         self._replies: list[tuple[Reply, int]] | None = None
+        """Each Reply that the handler has received, with the position of its effect."""
         self.transaction = transaction
         self.effects: list[CallEffect] = []
         self.me = me
@@ -203,14 +204,16 @@ class RunContext(Context):
     @property
     def claims(self) -> Mapping[str, Any]:
         session = self.caller.session
-        is_near = not session or session >> 48 == self.transaction.partition
-        return copied(self._environment.people.claims(session)) if is_near else {}
+        if session and session >> 48 != self.transaction.partition:
+            return {}  # the session is in another partition
+        return copied(self._environment.people.claims(session))
 
     @property
     def address(self) -> str:
         caller = self.caller
-        is_near = not caller.session or caller.session >> 48 == self.transaction.partition
-        return self._environment.people.address(caller) if is_near else ""
+        if caller.session and caller.session >> 48 != self.transaction.partition:
+            return ""  # the session is in another partition
+        return self._environment.people.address(caller)
 
     @property
     def session(self) -> int:
@@ -276,8 +279,12 @@ class RunContext(Context):
     def stored_id(self, target: Target) -> int:
         """Return the ID under which a target is stored. For an entity away from home, that is not its own."""
         oid = oid_of(target)
-        me = self.transaction.get(self.me) if self.me is not None and self.plugins.worlds else None
-        return me._oid if me is not None and me.oid == oid else oid
+        if self.me is None or not self.plugins.worlds:
+            return oid
+        me = self.transaction.get(self.me)
+        if me is not None and me.oid == oid:
+            return me._oid
+        return oid
 
     def refuse_borrowed(self, target: Target, what: str) -> None:
         if self.transaction.borrowed and oid_of(target) in self.transaction.borrowed:
@@ -395,9 +402,10 @@ class RunContext(Context):
         follow: Follow | None,
     ) -> None:
         caller, me = self.caller, self.transaction.get(self.me) if self.me is not None else None
-        oid = (
-            default_user(what, me, caller, self._environment.people) if user is None else user_id(what, user)
-        )
+        if user is None:
+            oid = default_user(what, me, caller, self._environment.people)
+        else:
+            oid = user_id(what, user)
         session = caller.session if oid == caller.user else 0
         room = me.oid if isinstance(me, RoomObject) else 0
         self.add(SetView(user=oid, session=session, room=room, view=view, follow=follow))
@@ -405,7 +413,9 @@ class RunContext(Context):
     @property
     def render_time(self) -> float:
         claimed = self.input_time
-        return max(claimed, self.now - MAX_REWIND_S) if 0 < claimed < self.now else self.now
+        if not 0 < claimed < self.now:  # unknown, NaN or in the future
+            return self.now
+        return max(claimed, self.now - MAX_REWIND_S)
 
     def rewind(
         self,
@@ -488,9 +498,9 @@ class RunContext(Context):
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
-        missing_ok = (
-            take_option("missing_ok", arguments, callee, continuation) if "missing_ok" in arguments else False
-        )
+        missing_ok = False
+        if "missing_ok" in arguments:
+            missing_ok = bool(take_option("missing_ok", arguments, callee, continuation))
         hidden = {name: value.default for name, value in arguments.items() if isinstance(value, Sensitive)}
         packed = self.checked_arguments(callee, continuation, arguments | hidden)
         named = target.named if isinstance(target, Ref) else ""
@@ -508,7 +518,7 @@ class RunContext(Context):
             deferred=False,
             sensitive=frozenset(hidden),
             named=named if is_quotable and not callee.create else "",
-            missing_ok=bool(missing_ok),
+            missing_ok=missing_ok,
             sender=self.targets[0].oid if self.targets else self.caller.user or NO_OBJECT,
         )
         if continuation is not None and any(map(continuation.signature.takes, hidden)):
@@ -538,10 +548,12 @@ class RunContext(Context):
         callee = self.plain_method(callback)
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
-        continuation, users = self.continuation(then), self.plugins.kind_of_user()
+        continuation = self.continuation(then)
+        users = self.plugins.kind_of_user()
+        visited = users if kind is users.cls else self.plugins.kinds.of_class(kind)
         self.add(
             EachObject(
-                kind=(users if kind is users.cls else self.plugins.kinds.of_class(kind)).name,
+                kind=visited.name,
                 origin=self.me or 0,
                 method=callee.name,
                 arguments=self.checked_arguments(callee, continuation, arguments),
@@ -623,17 +635,22 @@ class RunContext(Context):
         job_id = arguments.pop(JOB_ID) if JOB_ID in arguments else self._new_job_id(function, arguments)
         if not isinstance(job_id, str) or not 0 < len(job_id) <= JOB_ID_CHARS or not job_id.isprintable():
             raise TypeError(f"{function.name}: `{JOB_ID}` must be 1 to {JOB_ID_CHARS} printable characters")
-        if function.signature.takes(JOB_ID) or (then is not None and then.signature.takes(JOB_ID)):
+        then_takes_id = then is not None and then.signature.takes(JOB_ID)
+        if function.signature.takes(JOB_ID) or then_takes_id:
             arguments[JOB_ID] = job_id
         packed = self.checked_arguments(function, then, arguments)
         me = self.transaction.get(self.me) if self.me is not None else None
-        owner = me.user if isinstance(me, Avatar) else me if me is not None and is_user(me) else None
+        owner = 0
+        if isinstance(me, Avatar):
+            owner = oid_of(me.user)
+        elif me is not None and is_user(me):
+            owner = oid_of(me)
         reply = self.next_reply()
         self.add(
             StartJob(
                 partition=self.partition,
                 origin=self.me or 0,
-                owner=0 if owner is None else oid_of(owner),
+                owner=owner,
                 function=self.plugins.background_of(function.name),
                 arguments={**packed, JOB_ID: outgoing(job_id)},
                 then=then.name if then else "",
@@ -669,11 +686,21 @@ class RunContext(Context):
         self._replies.append((reply, len(self.effects)))
         return reply
 
+    def _call_without_then(self, reply: Reply) -> tuple[int, Call] | None:
+        """Return the position and the effect of a reply, if it is that of a `ctx.call` without `then`."""
+        for issued, position in self._replies or ():
+            if issued is reply:
+                effect = self.effects[position]
+                if isinstance(effect, Call) and not effect.then and effect.method != SEARCH:
+                    return position, effect
+        return None
+
     def only_notifies(self, reply: Reply) -> bool:
         """Whether a reply is that of a `ctx.call` whose method evidently has no answer."""
-        call = next((self.effects[at] for issued, at in self._replies or () if issued is reply), None)
-        if not isinstance(call, Call) or call.then or call.method == SEARCH:
+        placed_call = self._call_without_then(reply)
+        if placed_call is None:
             return False
+        _, call = placed_call
         method = self.plugins.internals[call.method]
         cls = method.signature.me
         function = getattr(cls, method.attribute, None) or method.unbound or method.function
@@ -681,22 +708,29 @@ class RunContext(Context):
 
     def take_back(self, reply: Reply) -> Call:
         """Remove the `ctx.call` that returned this reply from the effects, and return it."""
-        replies = self._replies or []
-        position = next((at for issued, at in replies if issued is reply), None)
-        call = None if position is None else self.effects[position]
-        if position is None or not isinstance(call, Call) or call.then or call.method == SEARCH:
+        placed_call = self._call_without_then(reply)
+        if placed_call is None:
             raise ValueError("an export can contain only the Reply of a ctx.call without `then`")
+        position, call = placed_call
         del self.effects[position]
-        self._replies = [(issued, at - (at > position)) for issued, at in replies if issued is not reply]
+        remaining = []
+        for issued, at in self._replies or ():
+            if issued is not reply:
+                remaining.append((issued, at - 1 if at > position else at))
+        self._replies = remaining
         return call
 
     def continuation(self, then: Callback | None) -> Method | None:
         """Resolve `then` to a method. Raises TypeError or ValueError if it cannot receive a result."""
         if then is None:
             return None
-        # Without `me`, only a login handler can wait, and its `then`, which takes a result.
-        if self.me is None and not (self.method is self.plugins.login or self.method.signature.takes_result):
-            raise ValueError(AdvisesAsking("`then` runs on `me`, and this callback has no `me`; omit `then`"))
+        if self.me is None:
+            # Only a login handler can then wait, and its `then`, which takes a result.
+            is_login = self.method is self.plugins.login or self.method.signature.takes_result
+            if not is_login:
+                raise ValueError(
+                    AdvisesAsking("`then` runs on `me`, and this callback has no `me`; omit `then`")
+                )
         method = self.internal_method(then)
         if (method.signature.me is None) != (self.me is None):
             leading = "ctx, user: str" if self.me is None else "ctx, me"

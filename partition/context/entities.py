@@ -114,14 +114,14 @@ class RunEntities(Struct, gc=False):
             raise ValueError(
                 f"{event!r} is not a valid event name: use ASCII letters, digits, '_', '.' and '-'"
             )
-        copy, (x, y), key = (
-            outgoing_fields(fields, f"the event {event}"),
-            entity.position,
-            str(entity.entity_id),
-        )
-        data = _pack((event, key, to_units(x), to_units(y), copy))
-        if len(data) > MAX_EVENT_BYTES and (size := len(_pack(copy))) > MAX_EVENT_BYTES:
-            raise ValueError(f"the event {event} has {size} bytes; at most {MAX_EVENT_BYTES} are allowed")
+        sent = outgoing_fields(fields, f"the event {event}")
+        x, y = entity.position
+        key = str(entity.entity_id)
+        data = _pack((event, key, to_units(x), to_units(y), sent))
+        if len(data) > MAX_EVENT_BYTES:
+            size = len(_pack(sent))  # only the game's fields count
+            if size > MAX_EVENT_BYTES:
+                raise ValueError(f"the event {event} has {size} bytes; at most {MAX_EVENT_BYTES} are allowed")
         self._context.add(EmitEvent(entity.zone, entity.place, key, x, y, radius, data))
 
     def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
@@ -181,8 +181,11 @@ class RunEntities(Struct, gc=False):
                     f"ctx.objects.named({state.cls.__name__}, name); {OR_BORROW}"
                 )
             )
-        live = context.objects.get(oid := state.id_of(zone))
-        return cast(N, live or context.transaction.create(state.kind, {}, oid, entity.instance))
+        oid = state.id_of(zone)
+        live = context.objects.get(oid)
+        if not live:
+            live = context.transaction.create(state.kind, {}, oid, entity.instance)
+        return cast(N, live)
 
     def owned_instances(self, world: str, user: Target) -> list[tuple[type[Instance], str]]:
         """Return the class and name of each instance that a user owns."""
@@ -196,7 +199,8 @@ class RunEntities(Struct, gc=False):
 
     def delete_instances(self, world: str, user: Target, places: Iterable[str]) -> None:
         """Clear the instances of a deleted user."""
-        if (named := tuple(places)) or self._zones.instances_of(world, oid_of(user)):
+        named = tuple(places)
+        if named or self._zones.instances_of(world, oid_of(user)):
             self._context.add(ClearInstancesOf(world, oid_of(user), named))
 
     def export_instance(self, state: Instance) -> dict[str, Any]:
@@ -219,7 +223,9 @@ class RunEntities(Struct, gc=False):
         context = self._context
         context.require_open()
         borrowed = context.transaction.borrowed
-        if type(entity) not in self._kinds or (borrowed and entity.oid in borrowed):
+        is_copy = type(entity) not in self._kinds
+        is_borrowed = borrowed and entity.oid in borrowed
+        if is_copy or is_borrowed:
             raise TypeError(
                 f"another entity cannot {what} here; run one of its methods with self.send or ctx.call"
             )

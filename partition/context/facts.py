@@ -63,6 +63,8 @@ def _source_of(context: RunContext, type: FactType, me: Object | None) -> str:
         return "erasure"
     if caller.is_operator:
         return "operator"
-    if caller.user != me.oid and caller.roles - {GUEST_ROLE}:
+    acts_on_another = caller.user != me.oid
+    has_staff_role = bool(caller.roles - {GUEST_ROLE})
+    if acts_on_another and has_staff_role:
         return "staff"
     return "game"

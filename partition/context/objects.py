@@ -54,11 +54,8 @@ class RunObjects(Objects):
         if oid in self._transaction.borrowed:
             live = self._transaction.get_borrowed(oid)
             return live if kind is None or isinstance(live, kind) else None
-        if (
-            partition_of(oid) != self._transaction.partition
-            and me
-            and isinstance(self._transaction.get(me), Entity)
-        ):
+        is_elsewhere = partition_of(oid) != self._transaction.partition
+        if is_elsewhere and me and isinstance(self._transaction.get(me), Entity):
             raise WrongPartition(
                 AdvisesAsking(
                     "an entity moves between partitions, so its handlers cannot read other objects or set "
@@ -67,12 +64,10 @@ class RunObjects(Objects):
                 )
             )
         live = self._transaction.get(oid)
-        if (
-            isinstance(live, Entity)
-            and live._oid != self._context.me
-            and not self._transaction.has_created(live._oid)
-        ):
-            raise TypeError(ENTITY_ACCESS)
+        if isinstance(live, Entity):
+            is_own = live._oid == me or self._transaction.has_created(live._oid)
+            if not is_own:
+                raise TypeError(ENTITY_ACCESS)
         return live if kind is None or isinstance(live, kind) else None
 
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
@@ -80,19 +75,22 @@ class RunObjects(Objects):
         if near is not None:
             self._context.refuse_borrowed(near, "ctx.objects.create(near=…)")
             if oid_of(near) >> 48 != self._transaction.partition:
-                self._transaction.get(oid_of(near))
+                self._transaction.get(oid_of(near))  # raises WrongPartition
         return cast(K, self._transaction.create(self._new_kind(kind), with_references(fields)))
 
     def create_named(self, kind: type[K], name: str, /, **fields: Any) -> K:
         self._context.require_open()
-        of = self._new_kind(kind)
-        return cast(K, self._transaction.create(of, with_references(fields), self._named_id(of, name), name))
+        declared = self._new_kind(kind)
+        values = with_references(fields)
+        return cast(K, self._transaction.create(declared, values, self._named_id(declared, name), name))
 
     def delete(self, target: Target, /) -> None:
         live = self.get(target)
-        if live is not None and live.oid in self._transaction.borrowed:
+        if live is None:
+            return
+        if live.oid in self._transaction.borrowed:
             self._transaction.delete_borrowed(live.oid)
-        elif live is not None:
+        else:
             self._transaction.delete(live._oid)
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
@@ -175,7 +173,9 @@ class RunObjects(Objects):
         return Ref(oid, composed(name) if issubclass(kind, Instance) else name)
 
     def user(self, name: str, /) -> Ref[Any]:
-        return Ref(named_id(USER, name), name) if len(str(name)) <= USER_NAME_CHARS else Ref(NOBODY)
+        if len(str(name)) > USER_NAME_CHARS:
+            return Ref(NOBODY)
+        return Ref(named_id(USER, name), name)
 
     def _kind(self, cls: type[Object]) -> Kind:
         if cls in self._plugins.entities:

@@ -34,7 +34,8 @@ def new_launch(
     if len(toward) != 2 or not all(map(isfinite, toward)):
         raise ValueError(f"launch: `toward` must be an entity or two finite numbers, not {toward!r:.80}")
     fields = _checked_fields(kind, kind.flight.fields, with_references(given))
-    if len(packed := _pack(fields)) > NEARBY_BYTES:
+    packed = _pack(fields)
+    if len(packed) > NEARBY_BYTES:
         raise ValueError(
             f"launch: the fields of this {kind.kind.name} have {len(packed)} bytes; at most {NEARBY_BYTES} "
             "are allowed"
@@ -42,9 +43,14 @@ def new_launch(
     route, reach = read_route(launcher.route), kind.flight.declared.range
     x, y = route.position(time)
     dx, dy = toward[0] - x, toward[1] - y
-    angle = atan2(dy, dx) if dx or dy else route.direction(time) or 0.0
+    angle = atan2(dy, dx) if dx or dy else route.direction(time) or 0.0  # aimed at itself, it flies ahead
     line = x, y, x + reach * cos(angle), y + reach * sin(angle)
-    speed, tiles = kind.flight.declared.speed, floors_of(launcher.tiles) if launcher._cs_has_floors else None
+    speed = kind.flight.declared.speed
+    floors = floors_of(launcher.tiles) if launcher._cs_has_floors else None
+    if floors is None:
+        course = pack_route(time, speed, line)
+    else:
+        course = floors.pack_course(time, speed, line, toward)
     shooter, spared = str(launcher.entity_id), ""
     if isinstance(launcher, Projectile):
         shooter, spared = launcher.cs_shooter, launcher.cs_spared
@@ -52,9 +58,7 @@ def new_launch(
         zone=launcher.zone,
         place=launcher.place,
         kind=kind.number,
-        course=pack_route(time, speed, line)
-        if tiles is None
-        else tiles.pack_course(time, speed, line, toward),
+        course=course,
         values=b"".join(_pack_each(map(fields.__getitem__, kind.public))),
         fields=packed,
         shooter=shooter,
@@ -74,8 +78,9 @@ def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, A
         try:
             value = fields[name] = normalized(field.codec.encode(value) if field.codec else value)
             field.type.check(value)
-            for problem in field.violations(value) if field.violations and name in given else ():
-                raise ValueError(problem)
+            if field.violations and name in given:
+                for problem in field.violations(value):
+                    raise ValueError(problem)
         except ValueError as error:
             raise TypeError(f"{label}, field {name!r}: {error}") from None
     return fields
@@ -110,7 +115,9 @@ def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projecti
         if name in kind.fields  # a reload may have removed it
     }
     if elevations:
-        fields[SPAWN_ELEVATION], point = elevations[0], elevated(point[0], point[1], elevations[1])
+        origin_elevation, impact_elevation = elevations
+        fields[SPAWN_ELEVATION] = origin_elevation
+        point = elevated(point[0], point[1], impact_elevation)
     fields.update(entity_id=ref, zone=zone, place=place, route=pack_position(0, point), spawn_x=x, spawn_y=y)
     flight = cast("type[Entity]", kind.cls).DECLARATION.flight
     fields.update(speed=flight and flight.speed, cs_shooter=shooter, cs_spared=f"{spared} {target}".strip())

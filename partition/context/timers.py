@@ -44,7 +44,8 @@ class RunTimer(Timer):
         self._check_owner(callback)
         every_s = take_option("every_s", arguments, method)
         if every_s is not None:
-            if not MIN_TIMER_PERIOD_S <= (every_s := self._seconds(every_s)) < inf:
+            every_s = self._seconds(every_s)
+            if not MIN_TIMER_PERIOD_S <= every_s < inf:
                 raise ValueError(
                     f"timer {self._name!r}: every_s must be finite and at least {MIN_TIMER_PERIOD_S}, not "
                     f"{every_s!r}; use a periodic task for more frequent work"

@@ -41,13 +41,16 @@ def is_user(target: Object) -> bool:
 def default_user(what: str, me: Object | None, caller: Caller, people: People) -> int:
     """The user whose view is meant if the handler names none; ValueError if that is ambiguous."""
     is_room = isinstance(me, RoomObject)
-    if me is not None and not is_room and (me.oid == caller.user or is_user(me)):
-        return me.oid
+    if me is not None and not is_room:
+        runs_on_user = me.oid == caller.user or is_user(me)
+        if runs_on_user:
+            return me.oid
     if caller.user:
         return caller.user
-    members = people.members(me.named) if me is not None and is_room else []
-    if len(members) == 1:
-        return members[0].user.oid
+    if me is not None and is_room:
+        members = people.members(me.named)
+        if len(members) == 1:
+            return members[0].user.oid
     raise ValueError(
         f"{what}: no player has called this handler, so say whose view it is: {what}(…, user=member)"
     )
