@@ -112,7 +112,8 @@ class Archiver:
             # the rest of this method.
             if self._sleeps_until and self._machine.active:
                 wakes_at = self._machine.wakes_at()
-                if self._machine.reports or (wakes_at is not None and wakes_at < self._sleeps_until):
+                is_due_sooner = wakes_at is not None and wakes_at < self._sleeps_until
+                if self._machine.reports or is_due_sooner:
                     self._sleeps_until = 0.0
                     self._changed.notify()
 
@@ -235,7 +236,8 @@ class Archiver:
 
     def _perform(self, action: Action) -> None:
         try:
-            if isinstance(action, Write | Check) and self._database != (self._access.dsn, self._access.rank):
+            is_replaced = self._database != (self._access.dsn, self._access.rank)
+            if is_replaced and isinstance(action, Write | Check):
                 raise StorageError("the archive is moving to another database")
             match action:
                 case Open():

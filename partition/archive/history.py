@@ -88,7 +88,8 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
     if request.whole and not complete and not has_seam:
         new = []  # they precede the new start, so nobody could read them
     rows = (row for op, causes in new for row in _rows(op, causes or []))
-    if before and is_first and not has_seam:
+    is_first_after_split = is_first and before != 0
+    if is_first_after_split and not has_seam:
         # A refill can repeat a split, whose new group then inherits a start that is later than its log's.
         (start,) = connection.execute(READ_START, (group,)).fetchone() or (-inf,)
         rows = (row for row in rows if row.at >= start)
@@ -99,7 +100,14 @@ def write(connection: BoundedConnection, group: int, request: Write, before: int
             INSERT.format(segment_names(connection)[-1]),
             {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))},
         )
-    since: datetime | str = "now" if not complete else at if before else "-infinity"
+    # `since` applies only if these rows do not continue a complete history; see MOVE_POSITION.
+    since: datetime | str
+    if not complete:
+        since = "now"
+    elif before:
+        since = at  # for example, the history has just been enabled
+    else:
+        since = "-infinity"  # the rows begin with the group's first operation
     position = {"group": group, "op": request.op, "before": before, "complete": complete, "since": since}
     connection.execute(MOVE_POSITION, position)
     if has_seam:

@@ -91,7 +91,10 @@ class ArchiveMachine:
         self._ended: deque[tuple[int, int]] = deque()
         """(round, last op) of each earlier round that is not completely archived."""
         self._announced = 0
-        self._lacks, self._lacks_since = "", 0.0
+        """The last round that the worker was told to enter."""
+        self._lacks = ""
+        """See `current_round`."""
+        self._lacks_since = 0.0
         self.era = era
         self.view = view
         self.head = archived_op
@@ -111,7 +114,7 @@ class ArchiveMachine:
         self._whole: Write | None = None  # the state from `readd_all`, until it is written
         self._missing_through: int | None = None  # operations up to here are neither kept nor archived
         self._missing_report: Overflowed | WentBack | None = None
-        self._requested = False
+        self._requested = False  # whether the worker has received `_missing_report`
         self._error = ""
         self._error_state: ArchiveStateName = "down"
         self._retry_at = 0.0
@@ -158,9 +161,11 @@ class ArchiveMachine:
         if not kinds or not kinds <= DEFERRED_KINDS:
             if self._deferred_until > now + self._interval:
                 self._deferred_until = now + self._interval
-        elif op - 1 == (self.archived if self._write is None else self._write.op):
+        else:
             # Only the first unwritten operation starts the delay, so later ones cannot extend it.
-            self._deferred_until = now + DEFER_S
+            written = self.archived if self._write is None else self._write.op
+            if op == written + 1:
+                self._deferred_until = now + DEFER_S
         self._dirty.put(op, images, self.round)
         if GROUPS in kinds:
             self._write_at = self._deferred_until = now  # a new group may wait for it
@@ -230,28 +235,47 @@ class ArchiveMachine:
         """The next action; None if there is none before `wakes_at` or the next call."""
         if self.phase in (Phase.OPENING, Phase.WRITING, Phase.FINISHED):
             return None
-        if self._stop_at is not None and (now >= self._stop_at or not self.active or not self._has_work()):
+        if self._must_finish(now):
             self.phase = Phase.FINISHED
             return Finish()
         if self.phase is Phase.CLOSED:
-            if not self.active or now < self._retry_at or (self._is_idle and not self._has_work()):
+            return self._decide_while_closed(now)
+        return self._decide_while_open(now)
+
+    def _must_finish(self, now: float) -> bool:
+        if self._stop_at is None:
+            return False
+        has_more_to_write = self.active and self._has_work()
+        return now >= self._stop_at or not has_more_to_write
+
+    def _decide_while_closed(self, now: float) -> Open | None:
+        if not self.active or now < self._retry_at:
+            return None
+        if self._is_idle:
+            if not self._has_work():
                 return None
-            if self._is_idle:
-                self._is_idle = False
-                self.reports.append(Woke())
-            self.phase = Phase.OPENING
-            return Open()
+            self._is_idle = False
+            self.reports.append(Woke())
+        self.phase = Phase.OPENING
+        return Open()
+
+    def _decide_while_open(self, now: float) -> Close | Write | None:
         if not self.active:
             self.phase = Phase.CLOSED
             return Close()
-        if not self._has_work() and not self._lacks and now - self._used_at >= self._idle_s:
-            self.phase, self._is_idle = Phase.CLOSED, True
-            return Close()
-        if not self._has_work() or (
-            now < max(self._write_at, self._deferred_until) and self._stop_at is None
-        ):
+        if self._has_work():
+            is_due = now >= max(self._write_at, self._deferred_until)
+            is_stopping = self._stop_at is not None
+            if is_due or is_stopping:
+                return self._begin_write(now)
             return None
-        return self._begin_write(now)
+        if self._lacks:
+            return None  # this archiver has a round to complete
+        if now - self._used_at < self._idle_s:
+            return None
+        self.phase = Phase.CLOSED
+        self._is_idle = True
+        return Close()
 
     def wakes_at(self) -> float | None:
         """When `decide` must be called again if nothing else happens; None: never."""
@@ -276,7 +300,8 @@ class ArchiveMachine:
         if lacks != self._lacks:
             self._lacks, self._lacks_since = lacks, now
         may_idle = self._idle_s < inf
-        if lacks and may_idle and now - max(self._lacks_since, self._woke_at) >= min(self._idle_s, WAKE_S):
+        stuck_s = now - max(self._lacks_since, self._woke_at)
+        if lacks and may_idle and stuck_s >= min(self._idle_s, WAKE_S):
             self._woke_at = now
             self.reports.append(Woke())
         if number > max(self.round, self._announced):
@@ -350,13 +375,20 @@ class ArchiveMachine:
             return "standby"
         if self._error:
             return self._error_state
-        since = inf if self._dirty_since is None else max(self._dirty_since, self._deferred_until)
-        if now - since > ARCHIVE_LAGGING_MS / 1000:
-            return "lagging"
-        return "behind" if self._lacks and now - self._lacks_since > BEHIND_S else "ok"
+        if self._dirty_since is not None:
+            waited_s = now - max(self._dirty_since, self._deferred_until)
+            if waited_s > ARCHIVE_LAGGING_MS / 1000:
+                return "lagging"
+        if self._lacks and now - self._lacks_since > BEHIND_S:
+            return "behind"
+        return "ok"
 
     def _has_work(self) -> bool:
-        return self._whole is not None or (self._missing_through is None and self.head > self.archived)
+        if self._whole is not None:
+            return True
+        if self._missing_through is not None:
+            return False  # nothing can be written until the worker adds the whole group
+        return self.head > self.archived
 
     def _begin_write(self, now: float) -> Write:
         if self._whole is not None:
@@ -374,7 +406,8 @@ class ArchiveMachine:
             write = Write(upto, self.view, self.archived, images, False, number, causes)
         self._write = write
         self._started_at = now
-        self._write_at = now + (self._interval if write.op == self.head else 0)
+        has_more_to_write = write.op != self.head
+        self._write_at = now if has_more_to_write else now + self._interval
         self.phase = Phase.WRITING
         return write
 
@@ -401,7 +434,8 @@ class ArchiveMachine:
         self._recovered()
         if row.era > self.era or row.view > self.view:
             # If `demote` came during this write, no later call would end the state "deposed".
-            self.active, self._deposed = False, self.active
+            self._deposed = self.active
+            self.active = False
             self.reports.append(Deposed(row.view, row.era))
         elif not row.archived_op and self._whole is not None and self._whole.op < self.head:
             # A new database begins with the present state, not with a checkpoint and a day of rounds.
@@ -412,8 +446,10 @@ class ArchiveMachine:
         elif row.archived_op > self.archived:
             # A commit whose reply was lost, or the previous primary, has advanced the archive.
             self._advance(row.archived_op)
-            behind = row.archived_op > self.head
-            self.reports.append(Behind(row.archived_op) if behind else Flushed(row.archived_op))
+            if row.archived_op > self.head:
+                self.reports.append(Behind(row.archived_op))
+            else:
+                self.reports.append(Flushed(row.archived_op))
         self._request_state()
 
     def _recovered(self) -> None:

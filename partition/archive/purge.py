@@ -52,6 +52,8 @@ SLEEP_RATIO: Final = 4.0
 """The thread shares the GIL with the game, so it sleeps this many times as long as it has computed."""
 
 STARTED: Final = "SELECT oid FROM objects WHERE oid = ANY(%s) AND position(%s IN data) > 0"
+IN_LAST_PHASE: Final = b"\xa5phase\xa7history"
+"""The field `phase="history"` of an erasure's record, in MessagePack."""
 UNFINISHED: Final = """
 SELECT action FROM unnest(%s::bytea[]) AS action WHERE EXISTS (
     SELECT FROM objects
@@ -158,8 +160,9 @@ class HistoryPurge:
             self._rewrite(oid, candidate)
             # Last, because a repeated purge finds the object by these rows.
             arguments = REDACTED, to_bigint(oid), users, BATCH_ROWS
-            while candidate.changed_by and self._connection.execute(ANONYMIZE, arguments).rowcount:
-                self._pause()
+            if candidate.changed_by:
+                while self._connection.execute(ANONYMIZE, arguments).rowcount:
+                    self._pause()
 
     def _scan(self) -> dict[int, Candidate]:
         """Find the candidates in one sequential scan, a range of pages at a time."""
@@ -194,29 +197,37 @@ class HistoryPurge:
         distinctive = {user for user in self._users if user.is_distinctive}
         return candidate.cleaned_for | candidate.changed_by | distinctive
 
+    def _new_rewriter(self, candidate: Candidate, kind: str, current: Image | None) -> StateRewriter:
+        users = self._users_to_redact(candidate, kind)
+        is_reversible = kind in self._kinds.reversible
+        return StateRewriter(users, candidate.cleaned_for, current, is_reversible=is_reversible)
+
     def _rewrite(self, oid: int, candidate: Candidate) -> None:
         """Rewrite the states of one object, going back until no older one can refer to a user."""
         batch: list[tuple[Position, Image | Patch]] = []
         rewriter: StateRewriter | None = None
         newer: Image | None = None  # the next newer state, if that was rewritten
         for position, action, is_patch, after, state in self._states(oid):
-            if state is not None and rewriter is None:
-                users = self._users_to_redact(candidate, state.kind)
-                is_reversible = state.kind in self._kinds.reversible
-                rewriter = StateRewriter(users, candidate.cleaned_for, after, is_reversible=is_reversible)
             rewritten = None
-            if state is not None and rewriter is not None:
-                is_users = is_erased(state) or oid in self._by_oid
-                rewritten = blanked(state) if is_users else rewriter.rewrite(state, action in self._by_action)
+            if state is not None:
+                if rewriter is None:
+                    rewriter = self._new_rewriter(candidate, state.kind, after)
+                is_user_object = oid in self._by_oid
+                if is_user_object or is_erased(state):
+                    rewritten = blanked(state)
+                else:
+                    rewritten = rewriter.rewrite(state, action in self._by_action)
             is_full = len(batch) >= BATCH_ROWS
-            if state is not None and is_patch and newer is not None and (is_full or rewritten is None):
-                batch.append((position, state))  # stored whole, because its patch needs the newer state
+            # A patch applies to the next newer state. If the batch rewrites that state but not this row, the
+            # same transaction must store this row whole.
+            has_lost_its_base = is_patch and newer is not None
+            is_rewritten_in_batch = rewritten is not None and not is_full
+            if state is not None and has_lost_its_base and not is_rewritten_in_batch:
+                batch.append((position, state))
             if is_full:
                 self._write(batch)
             if rewritten is not None:
-                is_patchable = newer is not None and not is_erased(newer) and not is_erased(rewritten)
-                patch = make_patch(newer, rewritten) if newer is not None and is_patchable else None
-                batch.append((position, patch or rewritten))
+                batch.append((position, _as_patch_if_possible(rewritten, newer)))
             elif position < candidate.oldest:
                 break
             newer = rewritten
@@ -249,11 +260,18 @@ class HistoryPurge:
         batch.clear()
 
 
+def _as_patch_if_possible(state: Image, newer: Image | None) -> Image | Patch:
+    if newer is None or is_erased(newer) or is_erased(state):
+        return state
+    return make_patch(newer, state) or state
+
+
 def _stored(state: Image | Patch) -> StoredState:
     if isinstance(state, Patch):
         return StoredState("", 0, None, pack_record(state))
-    former, patch = (None, BLANK) if is_erased(state) else (state.data, None)
-    return StoredState(state.kind, state.schema, former, patch)
+    if is_erased(state):
+        return StoredState(state.kind, state.schema, former=None, patch=BLANK)
+    return StoredState(state.kind, state.schema, former=state.data, patch=None)
 
 
 def ready_to_purge(
@@ -267,7 +285,7 @@ def ready_to_purge(
     """
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
     records = [to_bigint(user.record) for user in users]
-    started = {from_bigint(oid) for (oid,) in connection.execute(STARTED, (records, b"\xa5phase\xa7history"))}
+    started = {from_bigint(oid) for (oid,) in connection.execute(STARTED, (records, IN_LAST_PHASE))}
     actions = [user.action for user in users if user.record in started]
     unfinished = {action for (action,) in connection.execute(UNFINISHED, (actions,))}
     active = active_users(connection) if actions else set()

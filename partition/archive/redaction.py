@@ -58,9 +58,9 @@ class StateRewriter:
             for name in (user.name, member_key(user.name, user.user), format_oid(user.user))
         }
         # Cutting a name out of the past while the object still has it would look like a change to `undo`.
-        self._retained_marks = (
-            self._marks_in(current.data) if current is not None and is_reversible else set()
-        )
+        self._retained_marks: set[bytes] = set()
+        if current is not None and is_reversible:
+            self._retained_marks = self._marks_in(current.data)
 
     def _marks_in(self, data: bytes | None) -> set[bytes]:
         return {mark for mark in self._marks if mark in (data or b"")}
@@ -73,7 +73,9 @@ class StateRewriter:
             if MARK in data:  # an interrupted purge has been here, and older states may remain
                 return state
             return blanked(state) if was_replaced_by_erasure else None
-        redacted = redact(data, self._pseudonyms) if self._is_reversible else None
+        if not self._is_reversible:
+            return blanked(state)
+        redacted = redact(data, self._pseudonyms)
         if redacted is None or self._marks_in(redacted):
             return blanked(state)
         return Image(state.oid, state.kind, state.schema, redacted)
@@ -98,14 +100,17 @@ def _redact(value: Any, pseudonyms: Mapping[str, str]) -> Any:
             return _erase(value, pseudonyms)
         return _redact_members(value, pseudonyms)
     if isinstance(value, list):
-        # A short list inside a list is a record by position, such as [name, text].
-        return [
-            _erase(item, pseudonyms)
-            if isinstance(item, list) and any(_is_name(member, pseudonyms) for member in item)
-            else _redact(item, pseudonyms)
-            for item in value
-        ]
-    return pseudonyms.get(value, value) if isinstance(value, str) else value
+        return [_redact_item(item, pseudonyms) for item in value]
+    if isinstance(value, str):
+        return pseudonyms.get(value, value)
+    return value
+
+
+def _redact_item(item: Any, pseudonyms: Mapping[str, str]) -> Any:
+    # A list inside a list may be a record by position, such as [name, text].
+    if isinstance(item, list) and any(_is_name(member, pseudonyms) for member in item):
+        return _erase(item, pseudonyms)
+    return _redact(item, pseudonyms)
 
 
 def _redact_members(members: dict[Any, Any], pseudonyms: Mapping[str, str]) -> dict[Any, Any]:

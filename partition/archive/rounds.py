@@ -13,10 +13,9 @@ skipped. No round begins unless something changed, so an idle cluster writes not
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
-from psycopg.rows import TupleRow
 
 from connserver.storage import change_log
 from connserver.storage.connection import BoundedConnection
@@ -25,7 +24,7 @@ from partition.archive.sql import KEEP_ROUNDS, WHOLE_BOUNDS, WRITE_BOUNDS, set_b
 GROUP: Final = 0
 """The group whose archiver completes the rounds."""
 ROUND_S: Final = 1.0
-"""The minimum duration of a round. It grows with more than ENTRIES_PER_S groups."""
+"""The minimum duration of a round. It grows with more than MAX_ENTRIES_PER_S groups."""
 MAX_ENTRIES_PER_S: Final = 200
 """The cluster-wide rate limit of the log entries that rounds cause, one per group and round."""
 
@@ -64,25 +63,49 @@ class Progress(Struct, frozen=True):
     lacks: str
 
 
+class _Rounds(NamedTuple):
+    """The result of READ_PROGRESS."""
+
+    current: int
+    least: int
+    """The round up to which the `slowest_group` is archived."""
+    latest: int
+    """The highest round of any group."""
+    is_exact: bool
+    """Whether every group has a state for the end of the round before `least`."""
+    is_due: bool
+    complete_at: str | None
+    """The time of the snapshot in `objects`, or None if nothing has changed since."""
+    slowest_group: int
+
+
 def advance(connection: BoundedConnection) -> Progress:
     """Complete the last round and begin the next one, if that is due."""
-    number, _, _, _, is_due, complete_at, slowest = _read_progress(connection)
-    if not is_due:
-        return Progress(number, LACKS.format(complete_at, slowest) if complete_at else "")
+    rounds = _read_progress(connection)
+    if not rounds.is_due:
+        lacks = LACKS.format(rounds.complete_at, rounds.slowest_group) if rounds.complete_at else ""
+        return Progress(rounds.current, lacks)
     set_bounds(connection, WHOLE_BOUNDS)
     with connection.transaction():
-        connection.execute("SELECT FROM cluster FOR UPDATE")
-        number, least, latest, is_exact, is_due, _, _ = _read_progress(connection)
-        # Check again under the row lock, because a deposed primary's archiver may have completed the round.
-        # KEEP_ROUNDS is unavailable while a worker preloads a group for a split.
-        if is_due and connection.execute(TRY_COMPLETE, (KEEP_ROUNDS,)).fetchone() == (True,):
-            if is_exact:
-                merge_rounds(connection, least - 1)
-                connection.execute(COMPLETE, (least - 1,))
-            number = latest + 1
-            connection.execute(BEGIN, (number,))
+        number = _begin_next_round(connection)
     set_bounds(connection, WRITE_BOUNDS)
     return Progress(number, "")
+
+
+def _begin_next_round(connection: BoundedConnection) -> int:
+    """Return the cluster's round afterwards. Must run in a transaction."""
+    connection.execute("SELECT FROM cluster FOR UPDATE")
+    rounds = _read_progress(connection)
+    if not rounds.is_due:
+        return rounds.current  # a deposed primary's archiver has completed it before we had the row lock
+    has_lock = connection.execute(TRY_COMPLETE, (KEEP_ROUNDS,)).fetchone() == (True,)
+    if not has_lock:
+        return rounds.current  # a worker is preloading a group for a split
+    if rounds.is_exact:
+        merge_rounds(connection, rounds.least - 1)
+        connection.execute(COMPLETE, (rounds.least - 1,))
+    connection.execute(BEGIN, (rounds.latest + 1,))
+    return rounds.latest + 1
 
 
 def merge_rounds(connection: BoundedConnection, last_round: int) -> None:
@@ -92,7 +115,7 @@ def merge_rounds(connection: BoundedConnection, last_round: int) -> None:
     connection.execute(MOVE, (last_round,))
 
 
-def _read_progress(connection: BoundedConnection) -> TupleRow:
+def _read_progress(connection: BoundedConnection) -> _Rounds:
     row = connection.execute(READ_PROGRESS).fetchone()
     assert row is not None
-    return row
+    return _Rounds(*row)

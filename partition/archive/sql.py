@@ -163,7 +163,9 @@ def lacks_split(connection: BoundedConnection) -> bool:
     """Whether the archived objects predate the split that created one of the groups."""
     rows = connection.execute(READ_NEW_GROUPS).fetchall()
     oids = [to_bigint(object_id(first, GROUPS_LOCAL)) for (first,) in rows]
-    return bool(oids) and connection.execute(COUNT_KNOWN, {"oids": oids}).fetchone() != (len(oids),)
+    if not oids:
+        return False
+    return connection.execute(COUNT_KNOWN, {"oids": oids}).fetchone() != (len(oids),)
 
 
 def current_round(connection: BoundedConnection) -> int:
@@ -214,7 +216,8 @@ def _insert_new_groups(connection: BoundedConnection, group: int, last: int, req
     images = request.images
     if {image.kind for image in images}.isdisjoint((GROUPS, NEXT)):
         return
-    connection.execute(BEGIN_ROUNDS, {"complete": not (request.whole and request.round)})
+    is_refill_after_split = request.whole and request.round
+    connection.execute(BEGIN_ROUNDS, {"complete": not is_refill_after_split})
     groups_image = next((image for image in images if image.kind == GROUPS), None)
     if groups_image is None:
         return
@@ -226,7 +229,8 @@ def _insert_new_groups(connection: BoundedConnection, group: int, last: int, req
         if now_last < groups.firsts[new] <= last:
             # A replaced database learns of an old split without the objects, which the new group supplies.
             own_layout = object_id(groups.firsts[new], GROUPS_LOCAL)
-            begin = split_base_op(new) if any(image.oid == own_layout for image in images) else 0
+            has_its_objects = any(image.oid == own_layout for image in images)
+            begin = split_base_op(new) if has_its_objects else 0
             connection.execute(INSERT_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
             connection.execute(INSERT_HISTORY_GROUP, (new, begin, group))
     connection.execute(SHRINK_GROUP, (now_last, group))
@@ -259,9 +263,11 @@ def _write_rows(
         deleted = _find_deleted(connection, request.images, bigint_ranges(first, last))
         if request.round:
             stored += [Image(from_bigint(number), "", 0, None) for number in deleted]
-    statement = INSERT_NEWER if request.round else INSERT
-    statement += IF_CHANGED if request.whole else ""
-    statement += REPLACE.format(key="round, oid" if request.round else "oid")
+    condition = IF_CHANGED if request.whole else ""
+    if request.round:
+        statement = INSERT_NEWER + condition + REPLACE.format(key="round, oid")
+    else:
+        statement = INSERT + condition + REPLACE.format(key="oid")
     for rows in statements(stored):
         columns = {
             "round": request.round,
@@ -339,7 +345,7 @@ class Snapshot:
             # Unlike an initial group, it never was empty, so its log cannot be replayed onto this state.
             raise StorageError(f"the database was replaced, and has yet to receive group {group}")
         self.comes_from: int | None = None
-        if row is None:
+        if row is None:  # a split has yet to create the group
             next_image = _next_groups(connection, group)
             planned = groups_in(next_image)
             self.comes_from = Groups(planned.firsts[:group]).of(object_id(planned.firsts[group], 0))
@@ -348,9 +354,8 @@ class Snapshot:
                 object_id(planned.firsts[group], GROUPS_LOCAL), GROUPS, next_image.schema, next_image.data
             )
             row = (0, 0, 0, *planned.partitions(group))
-        self.round, self.unknown_upto = connection.execute(
-            READ_ROUNDS, (group if self.comes_from is None else self.comes_from,)
-        ).fetchone() or (0, 0)
+        owner = group if self.comes_from is None else self.comes_from
+        self.round, self.unknown_upto = connection.execute(READ_ROUNDS, (owner,)).fetchone() or (0, 0)
         self.era: int = row[0]
         self.view: int = row[1]
         self.archived_op: int = row[2]
