@@ -88,10 +88,14 @@ class Checkpointer:
         if self._is_busy:
             return
         stored = stored_checkpoints(self._node_dir, self._group) if self._may_have_files else []
-        newest = stored[-1] if stored and _is_current(stored[-1], role) else None
+        newest = None
+        if stored and _is_current(stored[-1], role):
+            newest = stored[-1]
         fingerprint = newest.fingerprint() if newest else ()
         self.saved = newest if fingerprint == self._intact else None
-        if newest and fingerprint not in ((), self._intact, self._verified):
+        # An earlier process has written the file, or something has changed it since.
+        is_unchecked = fingerprint not in ((), self._intact, self._verified)
+        if newest and is_unchecked:
             self._verified = fingerprint
             self._start(lambda: self._verify(newest))
             return
@@ -102,12 +106,16 @@ class Checkpointer:
             self._write_in_time(role, take_snapshot)
             return
         self._write_at, self.error = inf, ""
-        if not role.attached:
-            return
-        if newest is None and self._may_have_files:
+        if role.attached:
+            self._remove_unneeded(stored, has_current=newest is not None)
+
+    def _remove_unneeded(self, stored: list[Checkpoint], *, has_current: bool) -> None:
+        if not has_current and self._may_have_files:
             self._may_have_files = False
             self._start(lambda: remove_checkpoints(self._node_dir, self._group))
-        elif len(stored) > 1 and not self._is_outdated and now >= self._written_at + OVERLAP_S:
+            return
+        has_overlap_ended = not self._is_outdated and self._now >= self._written_at + OVERLAP_S
+        if len(stored) > 1 and has_overlap_ended:
             self._start(lambda: remove_checkpoints(self._node_dir, self._group, keep=stored[-1:]))
 
     def _is_due(self, role: Role) -> bool:

@@ -59,7 +59,9 @@ class ProcessMemory:
         self._demoted_at = inf
         if wanted := mebibytes << 20:
             allowed = self._allowed = system.set_memory_limit(wanted + overdraft(wanted))
-            limit = wanted if allowed == wanted + overdraft(wanted) else allowed - overdraft(allowed)
+            limit = wanted
+            if allowed != wanted + overdraft(wanted):  # the system allows this process less
+                limit = allowed - overdraft(allowed)
             self.admission = MemoryLimit(limit, self._measure, what)
 
     def _measure(self) -> int:
@@ -75,7 +77,10 @@ class ProcessMemory:
                 system.trim_heap()
                 used, self._trimmed = system.used_memory(), system.free_heap()
             # Gaps that are smaller than a page stay resident.
-            self._free = self._trimmed and max(min(self._trimmed, used - system.resident_memory()), 0)
+            self._free = 0
+            if self._trimmed:
+                not_resident = max(used - system.resident_memory(), 0)
+                self._free = min(self._trimmed, not_resident)
         return used - self._free
 
     def update_limit(self) -> None:

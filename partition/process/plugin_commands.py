@@ -54,6 +54,8 @@ PRELOAD_KEPT_S = 300.0
 CHECK_KEPT_S = 1_800.0
 """How long a primary records writes after a check. A later switch has to scan its objects again."""
 
+NO_LONGER_PRIMARY: Final = f"this worker is no longer the group's primary: {TRY_AGAIN}"
+
 log = telemetry.get_logger(__name__)
 
 
@@ -119,40 +121,54 @@ class PluginCommands:
             is_listing = message.command == ListGroupPlugins.command.name
             request = parse_request(message.command, message.arguments, ignore_unknown=is_listing)
             if isinstance(request, ListGroupPlugins):
-                backup = self._backup()
-                active = self._active()
-                plugins = self._versions.describe(
-                    None if backup is None else backup.store,
-                    is_changing=self._running is not None,
-                    rewriting=active.primary.group.scheduler.rewrites.remaining() if active else 0,
-                )
-                self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
+                self._list(message, request)
                 return
             assert isinstance(request, CheckPluginChange | ChangePlugin)
             change = PluginChange.of(request)
         except ValueError as error:
             self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
             return
-        if (running := self._running) is None:
+        if self._running is None:
             self._running = PolledCommand(self._loop, message, self._reply)
             self._start(self._apply_change(self._running, request, change))
-        elif not running.resume(message):
-            if change.action == "rollback" != running.message.arguments["action"] and running.progress:
-                running.cancellation = running.cancellation or "a rollback has cancelled the check"
-            age_s = self._loop.time() - running.started_at
-            reason = (
-                f"a step of a plugin {running.message.arguments['action']} has been in progress on this "
-                f"worker for {age_s:.0f} s, perhaps for an earlier command that timed out. It ends by "
-                f"itself; check `cs-cluster plugin list`, and {TRY_AGAIN}"
-            )
-            self._refuse(message, Retryable(reason))
+            return
+        is_poll = self._running.resume(message)
+        if not is_poll:
+            self._refuse_concurrent(message, change, self._running)
+
+    def _list(self, message: AdminRequest, request: ListGroupPlugins) -> None:
+        backup = self._backup()
+        active = self._active()
+        plugins = self._versions.describe(
+            None if backup is None else backup.store,
+            is_changing=self._running is not None,
+            rewriting=active.primary.group.scheduler.rewrites.remaining() if active else 0,
+        )
+        self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
+
+    def _refuse_concurrent(self, message: AdminRequest, change: PluginChange, running: PolledCommand) -> None:
+        """Refuse a second change. A rollback also cancels a long check, so that its retry gets through."""
+        running_action = running.message.arguments["action"]
+        takes_precedence = change.action == "rollback" and running_action != "rollback"
+        if takes_precedence and running.progress and not running.cancellation:
+            running.cancellation = "a rollback has cancelled the check"
+        age_s = self._loop.time() - running.started_at
+        reason = (
+            f"a step of a plugin {running_action} has been in progress on this "
+            f"worker for {age_s:.0f} s, perhaps for an earlier command that timed out. It ends by "
+            f"itself; check `cs-cluster plugin list`, and {TRY_AGAIN}"
+        )
+        self._refuse(message, Retryable(reason))
 
     def complete_indexes(self) -> None:
         """Build the search indexes in the background, as far as they fit. Only searches wait for that."""
         if self._memory is not None and self._memory.is_nearly_exhausted():
             return
         backup = self._backup()
-        if backup is not None and backup.store.read_search_indexes(INDEX_BATCH_OBJECTS):
+        if backup is None:
+            return
+        has_more = backup.store.read_search_indexes(INDEX_BATCH_OBJECTS)
+        if has_more:
             self._loop.call_soon(self.complete_indexes)
 
     def follow(self, store: Store) -> None:
@@ -198,9 +214,10 @@ class PluginCommands:
             else:
                 self._forget_check()
                 self._unload()  # an abandoned version must not count against this one's memory
-                plan = (
-                    (await self._checked(change)).plan if self._active() else await self._plan(change, None)
-                )
+                if self._active():
+                    plan = (await self._checked(change)).plan
+                else:
+                    plan = await self._plan(change, None)
             if message := await command.finish():
                 self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
         except (PluginLoadError, Retryable) as error:
@@ -217,8 +234,12 @@ class PluginCommands:
         self, command: PolledCommand, request: PreloadPluginChange, change: PluginChange
     ) -> PlannedChange:
         """A primary also builds indexes and tests its latest writes, before any group switches."""
-        check = await self._checked(change) if self._active() else None
-        plan = check.plan if check else await self._untested_plan(change)
+        check = None
+        if self._active():
+            check = await self._checked(change)
+            plan = check.plan
+        else:
+            plan = await self._untested_plan(change)
         new = await self._import(plan)
         if check is not None:
             await self._prepare_indexes(new.table.kinds, command)
@@ -229,9 +250,13 @@ class PluginCommands:
         return plan
 
     async def _change(self, command: PolledCommand, request: ChangePlugin, change: PluginChange) -> None:
-        # An announcement only lets the running version read more, and leaves the check for the switch.
-        check = None if change.action == "announce" else await self._checked(change)
-        plan = check.plan if check else await self._untested_plan(change)
+        check = None
+        if change.action == "announce":
+            # It only lets the running version read more, and leaves the check for the switch.
+            plan = await self._untested_plan(change)
+        else:
+            check = await self._checked(change)
+            plan = check.plan
         if check and check.preloaded and check.beside == self._versions.current.packages:
             new, self._imported = check.preloaded, plan.plugin_set.digests
         else:
@@ -240,8 +265,11 @@ class PluginCommands:
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
         message, active = await command.finish(), self._active()
-        if message is None or active is None or (check and check.scan.values.store is not self._store()):
-            raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
+        if message is None or active is None:
+            raise Retryable(NO_LONGER_PRIMARY)
+        if check is not None and check.scan.values.store is not self._store():
+            # The worker has loaded its state again, so the scan has not seen the latest writes.
+            raise Retryable(NO_LONGER_PRIMARY)
         active.primary.run_command(
             message.number,
             lambda: request.encode_result(self._switch(active, plan, new, check, request.accepted)),
@@ -253,10 +281,16 @@ class PluginCommands:
         log.info("plugins.loading", name=plan.name)
         self._imported = plan.plugin_set.digests
         memory = self._memory
+        spare = before = 0
         with self._time_limit():
-            spare, before = (memory.spare(), memory.measure()) if memory else (0, 0)
+            if memory:
+                spare = memory.spare()
+                before = memory.measure()
             new = await asyncio.to_thread(self._versions.prepare, plan)
-        if memory and (used := memory.measure() - before) > spare:
+        if memory is None:
+            return new
+        used = memory.measure() - before
+        if used > spare:
             raise PluginLoadError(f"plugin {plan.name} took {mebibytes(used)}; {spare_for_plugins(spare)}")
         return new
 
@@ -282,9 +316,10 @@ class PluginCommands:
 
         With `memory`, raises PluginLoadError if they do not fit, before an allocation can fail.
         """
-        while (backup := self._backup()) is not None and backup.store.read_indexes(
-            kinds, INDEX_BATCH_OBJECTS
-        ):
+        while (backup := self._backup()) is not None:
+            has_more = backup.store.read_indexes(kinds, INDEX_BATCH_OBJECTS)
+            if not has_more:
+                return
             if memory is not None and memory.is_nearly_exhausted():
                 raise _indexes_too_large(memory)
             await asyncio.sleep(0)
@@ -294,8 +329,9 @@ class PluginCommands:
         memory, started = self._memory, self._loop.time()
         await self._read_indexes(kinds, memory)
         while self._store().read_search_indexes(INDEX_BATCH_OBJECTS, kinds):
-            if memory is not None and memory.measure() and memory.is_near:
-                if _search_orders(kinds) > _search_orders(self._versions.current.table.kinds):
+            if memory is not None and _is_near_limit(memory):
+                adds_indexes = _search_orders(kinds) > _search_orders(self._versions.current.table.kinds)
+                if adds_indexes:
                     raise _indexes_too_large(memory)
                 return  # a repair must stay possible, and the switch frees the former indexes
             command.report(f"building search indexes for {self._loop.time() - started:.0f} s")
@@ -337,7 +373,7 @@ class PluginCommands:
     def _report(self, progress: str) -> None:
         assert self._running is not None
         if self._active() is None:
-            raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
+            raise Retryable(NO_LONGER_PRIMARY)
         self._running.report(progress)
 
     def _expire_check(self) -> None:
@@ -394,6 +430,11 @@ class PluginCommands:
     def _refuse(self, message: AdminRequest, error: ClusterError) -> None:
         log.warning("plugins.refused", command=message.command, error=str(error))
         self._reply(AdminReply.failure(message.number, error))
+
+
+def _is_near_limit(memory: MemoryLimit) -> bool:
+    used = memory.measure()  # updates `is_near`
+    return bool(used) and memory.is_near
 
 
 def _search_orders(kinds: Kinds) -> int:

@@ -63,10 +63,14 @@ def regrouped(
     before = max((begun, *_split_groups(store)), key=len)
     is_same = before == after
     code = {} if is_same else read_code(store)
+    rebuilt_kinds = {*CALLS, StoredSecrets.KIND, SUSPECT}
+    if not is_same:
+        rebuilt_kinds.update(PLUGINS)
+    # These are all deleted, unless a new group writes the same ID below.
     changed = {
         image.oid: Image(image.oid, image.kind, image.schema, None)
         for image in store
-        if image.kind in (*CALLS, StoredSecrets.KIND, SUSPECT) or (image.kind in PLUGINS and not is_same)
+        if image.kind in rebuilt_kinds
     }
     calls: dict[int, list[bytes]] = {}
     for target, body in calls_in_flight(store, before):
@@ -81,23 +85,30 @@ def regrouped(
         if is_split:
             objects.write(object_id(first, GROUPS_LOCAL), GROUPS, {"firsts": [*after.firsts]})
         previous = _overlapping(before, *after.partitions(group))
-        suspects = (image for image in store.images(SUSPECT) if before.of(image.oid) in previous)
-        for suspect in inherited(suspects, first):
-            objects.place(suspect)
-        if (secrets := store.image(object_id(before.firsts[min(previous)], SECRETS_LOCAL))) is not None:
-            objects.place(replace(secrets, oid=object_id(first, SECRETS_LOCAL)))
-        # The latest times that its former groups had reached, for room deadlines and world time.
-        for image, _ in sorted(readable(store.images(StoredTime.KIND)), key=lambda each: each[1]["at"]):
-            if before.of(image.oid) in previous:
-                objects.place(replace(image, oid=object_id(first, local_of(image.oid))))
-        plugin_set = None if is_same else _common_plugins(store, before, code, previous)
-        if plugin_set is not None:
-            write_plugin_set(objects, first, plugin_set, code)
+        _inherit(objects, first, store, before, previous)
+        if not is_same:
+            plugin_set = _common_plugins(store, before, code, previous)
+            if plugin_set is not None:
+                write_plugin_set(objects, first, plugin_set, code)
         outbox = Outbox(objects, first, unserved_s=lambda group: None)
         for body in calls.get(group, ()):
             outbox.send(group, body)
         changed.update((image.oid, image) for image in new if image != counter)
     return list(changed.values())
+
+
+def _inherit(objects: SystemObjects, first: int, store: Store, before: Groups, previous: set[int]) -> None:
+    """Copy the suspects, secrets and times of the `previous` groups into a new group's `first` partition."""
+    suspects = (image for image in store.images(SUSPECT) if before.of(image.oid) in previous)
+    for suspect in inherited(suspects, first):
+        objects.place(suspect)
+    secrets = store.image(object_id(before.firsts[min(previous)], SECRETS_LOCAL))
+    if secrets is not None:
+        objects.place(replace(secrets, oid=object_id(first, SECRETS_LOCAL)))
+    # Room deadlines and world time continue from the latest times, which overwrite the earlier ones.
+    for image, _ in sorted(readable(store.images(StoredTime.KIND)), key=lambda each: each[1]["at"]):
+        if before.of(image.oid) in previous:
+            objects.place(replace(image, oid=object_id(first, local_of(image.oid))))
 
 
 def _split_groups(store: Store) -> Iterator[Groups]:

@@ -10,6 +10,7 @@ from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.cluster.messages.routes import StatusRow
 from connserver.protocol.ids import format_oid
+from connserver.protocol.records import replace
 from connserver.storage.checkpoints import IMAGE_HEADER_BYTES
 from connserver.util.quantities import counted
 from partition.features.transactions.waits import describe_waits
@@ -35,59 +36,96 @@ def report(
     memory: MemoryLimit | None = None,
 ) -> WorkerReport:
     """Build the current report. `active` is None on a backup."""
-    # Until the state is loaded and its archiver runs, only the plugins, memory and problems are reported.
-    backup = state.backup if state.archiver is not None else None
-    archive = state.archiver.status() if state.archiver is not None and backup is not None else None
-    if backup is None:
-        active = None
-    primary = active.primary if active else None
-
-    if state.problem and not (archive and archive.error):
-        storage, storage_error = state.archive_state, state.problem
-    else:
-        storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
-    checkpoint = state.checkpointer.saved
-    applied = backup.applied if backup else 0
-    failing = primary.group.dispatcher.failing() if primary else []
-    slow = active.workload.slow() if active else []
-    held_timers = primary.group.timer_runs.held if primary else 0  # they have an alert of their own
-    limit_mb = memory.limit >> 20 if memory else 0
-    full_mb = limit_mb if memory and memory.is_full(backup.store.size if backup else 0) else 0
-
-    return WorkerReport(
+    # The report of a worker without a state. Each step below fills in what it knows.
+    current = WorkerReport(
         group=group,
-        commit=primary.queue.commit if primary else applied,
-        archived=archive.archived_op if archive else 0,
-        storage=storage,
-        storage_error=storage_error,
-        clock=primary.group.clock.reading if primary and primary.group.clock else None,
+        commit=0,
+        archived=0,
+        storage="standby",
+        storage_error="",
         is_loading=state.backup is None,
         plugins=plugins,
-        quarantined=active.quarantine.describe() if active else [],
-        parked_calls=primary.group.executor.unresolved - held_timers if primary else 0,
-        held_timers=held_timers,
-        failing=[{**row} for row in failing],
-        damaged=_unusable_objects(backup.store, is_primary=primary is not None) if backup else [],
-        waits=describe_waits(primary.group.core) if primary else [],
-        backlogs=backlogs(primary.group) if primary else [],
-        rejected=primary.group.rejections.broken_methods() if primary else [],
-        is_refilling=bool(primary and archive and backup and archive.archived_op < backup.archived),
-        snapshot_op=primary.snapshot_op if primary else 0,
-        has_checkpoint=checkpoint is not None,
-        checkpoint_era=checkpoint.era if checkpoint else 0,
-        checkpoint_op=checkpoint.op if checkpoint else 0,
         checkpoint_error=state.checkpointer.error,
-        state_bytes=backup.store.size + IMAGE_HEADER_BYTES * len(backup.store) if backup else 0,
-        missing=active.delivery.missing if active else [],
-        full_mb=full_mb,
-        slow=[{**row} for row in slow],
-        filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,
-        groups=state.known_groups if backup else [],
-        reserved=reserved_groups(backup.store) if backup else [],
-        operations=_operations(primary.group) if primary else [],
-        busy_percent=active.workload.utilization.percent if active else None,
-        is_busy=active is not None and active.workload.utilization.is_busy,
-        hot_spot=active.workload.hot_spot if active else "",
+        quarantined=[],
+        parked_calls=0,
+        held_timers=0,
+        failing=[],
+        damaged=[],
+        full_mb=0,
+        filling_mb=0,
+        slow=[],
+        groups=[],
+        reserved=[],
+        operations=[],
+    )
+    if checkpoint := state.checkpointer.saved:
+        current = replace(
+            current, has_checkpoint=True, checkpoint_era=checkpoint.era, checkpoint_op=checkpoint.op
+        )
+    stored_bytes = 0
+    if state.backup is not None and state.archiver is not None:
+        stored_bytes = state.backup.store.size
+        current = _with_state(current, state, is_primary=active is not None)
+        if active is not None:
+            current = _with_primary(current, active, is_refilling=current.archived < state.backup.archived)
+    if state.problem and not current.storage_error:  # the archiver's own error takes precedence
+        current = replace(current, storage=state.archive_state, storage_error=state.problem)
+    if memory is not None:
+        current = _with_memory(current, memory, stored_bytes)
+    return current
+
+
+def _with_state(current: WorkerReport, state: WorkerState, *, is_primary: bool) -> WorkerReport:
+    """Add what a worker knows once it has loaded its group."""
+    assert state.backup is not None and state.archiver is not None
+    store = state.backup.store
+    archive = state.archiver.status()
+    return replace(
+        current,
+        commit=state.backup.applied,
+        archived=archive.archived_op,
+        storage=archive.state,
+        storage_error=archive.error,
+        damaged=_unusable_objects(store, is_primary=is_primary),
+        state_bytes=store.size + IMAGE_HEADER_BYTES * len(store),
+        groups=state.known_groups,
+        reserved=reserved_groups(store),
+    )
+
+
+def _with_memory(current: WorkerReport, memory: MemoryLimit, stored_bytes: int) -> WorkerReport:
+    limit_mb = memory.limit >> 20
+    if memory.is_full(stored_bytes):
+        return replace(current, full_mb=limit_mb)
+    if memory.is_near:
+        return replace(current, filling_mb=limit_mb)
+    return current
+
+
+def _with_primary(current: WorkerReport, active: ActivePrimary, *, is_refilling: bool) -> WorkerReport:
+    """Add what only the primary knows."""
+    group = active.primary.group
+    workload = active.workload
+    held_timers = group.timer_runs.held
+    return replace(
+        current,
+        commit=active.primary.queue.commit,
+        clock=group.clock.reading if group.clock else None,
+        quarantined=active.quarantine.describe(),
+        parked_calls=group.executor.unresolved - held_timers,  # those have an alert of their own
+        held_timers=held_timers,
+        failing=[{**row} for row in group.dispatcher.failing()],
+        waits=describe_waits(group.core),
+        backlogs=backlogs(group),
+        rejected=group.rejections.broken_methods(),
+        is_refilling=is_refilling,
+        snapshot_op=active.primary.snapshot_op,
+        missing=active.delivery.missing,
+        slow=[{**row} for row in workload.slow()],
+        operations=_operations(group),
+        busy_percent=workload.utilization.percent,
+        is_busy=workload.utilization.is_busy,
+        hot_spot=workload.hot_spot,
     )
 
 

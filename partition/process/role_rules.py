@@ -57,21 +57,23 @@ def next_action(role: Role, status: WorkerStatus) -> Action:
         return Action.NOTHING
     if role.era > status.era:
         return Action.RELOAD
-    if role.era == status.era and role.grant and role.grant != status.lost_grant:
+    has_new_grant = role.grant not in (0, status.lost_grant)
+    if role.era == status.era and has_new_grant:
         if role.role == PRIMARY:
             return _with_grant(role, status.applied, status.received)
         if role.role == DRAINING:
             return Action.REPORT_DRAINED
     if not role.attached:
         return Action.REPEAT_ATTACH
-    # Messages arrive in order, so one that had no place in a full queue is missing, and no entry may follow.
+    # Messages arrive in order, so the entries that the previous Role announced should be here. If not, a
+    # full queue has dropped them, and an idle group sends no later entry that would reveal the gap.
     is_missing = role.era == status.era and status.announced > status.received
     return Action.ATTACH_AGAIN if is_missing else Action.NOTHING
 
 
 def _as_primary(role: Role, status: WorkerStatus) -> Action:
-    same = (role.grant, role.gossip, role.era) == (status.grant, status.gossip, status.era)
-    if not same or role.role == BACKUP:
+    is_same_grant = (role.grant, role.gossip, role.era) == (status.grant, status.gossip, status.era)
+    if not is_same_grant or role.role == BACKUP:
         return Action.END_GRANT
     if role.role == DRAINING:
         return Action.NOTHING if status.draining else Action.DRAIN

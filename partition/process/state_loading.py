@@ -120,7 +120,7 @@ class StateLoader:
             loaded = await self._try()
             if loaded is not None and not self._is_new_enough(loaded):
                 del loaded  # two copies may not fit into memory
-                loaded = await self._from_primary() or await self._from_checkpoint()
+                loaded = await self._without_archive()
             if loaded is not None and self._is_new_enough(loaded):
                 return loaded
             await self._pause()
@@ -139,7 +139,7 @@ class StateLoader:
 
     def _is_new_enough(self, loaded: LoadedState) -> bool:
         era, op = self._required()
-        if loaded.era > era or (loaded.era == era and loaded.op >= op):
+        if (loaded.era, loaded.op) >= (era, op):
             return True
         self._on_waiting(
             f"the archive is at op {loaded.op} of era {loaded.era}, but the group's log begins only after op "
@@ -156,7 +156,7 @@ class StateLoader:
         while not reading.done() and self._steps != steps_before:
             steps_before = self._steps
             await asyncio.wait([reading], timeout=ARCHIVE_TIMEOUT_S)
-        if not reading.done():
+        if not reading.done():  # the archive has sent nothing for ARCHIVE_TIMEOUT_S
             reading.add_done_callback(_ignore_outcome)
             snapshot = await self._from_primary()
             if snapshot is not None:
@@ -169,8 +169,16 @@ class StateLoader:
                 raise MemoryError from error
             self.is_foreign = isinstance(error, ForeignArchive)
             self._on_waiting(str(error), error.code if isinstance(error, AwaitingSplit) else "")
-        loaded = await self._from_primary() or await self._from_checkpoint()
-        return loaded or (self._from_log() if self.is_foreign else None)
+        loaded = await self._without_archive()
+        if loaded is None and self.is_foreign:
+            return self._from_log()
+        return loaded
+
+    async def _without_archive(self) -> LoadedState | None:
+        loaded = await self._from_primary()
+        if loaded is None:
+            loaded = await self._from_checkpoint()
+        return loaded
 
     async def _from_checkpoint(self) -> LoadedState | None:
         usable = [each for each in self._checkpoints() if (each.era, each.op) >= self._required()]
@@ -211,13 +219,15 @@ class StateLoader:
                     raise AwaitingSplit(snapshot.comes_from)
                 op = snapshot.archived_op
                 return LoadedState(store, op, snapshot.era, op, snapshot.view)
+        # `recover` has rewound the objects to before a split that the tables still list.
         log.warning("worker.divides_again")
         self._split_again(self._access)
         return self._read_archive()
 
     def _read_objects(self, snapshot: Snapshot) -> Store:
         """Read all objects or, if they were prefetched before a split, only those changed since then."""
-        (store, since), self._prepared = self._prepared, (Store(), 0)
+        store, since = self._prepared
+        self._prepared = Store(), 0
         if since > snapshot.unknown_upto:
             self._read_steps(map(store.load, snapshot.batches(since)))
             return store
@@ -249,7 +259,10 @@ class StateLoader:
 
     async def _from_primary(self) -> LoadedState | None:
         route = self._route()
-        if route is None or route.state != "ready" or route.endpoint in ("", self._endpoint):
+        if route is None or route.state != "ready":
+            return None
+        is_another_worker = route.endpoint not in ("", self._endpoint)
+        if not is_another_worker:
             return None
         load = self._new_load()
         fetch = _SnapshotFetch(self._loop, self._context, self._group, route.endpoint, load, self._on_part)

@@ -117,7 +117,8 @@ class WorkerState:
     def protect(self, role: Role) -> None:
         """Keep the checkpoint up to date, and follow a replacement of the database."""
         access, current = self._access, stored_replacement(self._config)
-        if (database := (current.dsn or access.dsn, current.rank)) != (access.dsn, access.rank):
+        database = (current.dsn or access.dsn, current.rank)
+        if database != (access.dsn, access.rank):
             access.dsn, access.rank = database
             if self.archiver is not None:
                 self.archiver.wake()
@@ -142,8 +143,10 @@ class WorkerState:
             return
         if role.keeps_checkpoint:
             is_needed = self.checkpointer.saved is None
+        elif role.is_trimmed:
+            is_needed = not await self._is_archived(role)
         else:
-            is_needed = role.is_trimmed and not await self._is_archived(role)
+            is_needed = False  # the log alone can restore the group
         if is_needed:
             await self.checkpointer.save_now(role, self._snapshot)
 

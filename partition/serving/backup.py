@@ -32,8 +32,7 @@ class Backup:
 
     * `applied`: the last op that `store` reflects.
     * `after`: the last op received, or 0 before the first. Delivery starts at the oldest output that a
-      gateway
-      may lack, which can precede `applied`.
+      gateway may lack, which can precede `applied`.
     * `archived`: the op through which the archive and all gateways have everything.
     """
 
@@ -73,7 +72,11 @@ class Backup:
         if self._obsolete:
             self._obsolete.discard(count)
             return True
-        return self.store.trim_indexes(count) or self.store.drop_idle(count) or self.store.pack_idle(count)
+        if self.store.trim_indexes(count):
+            return True
+        if self.store.drop_idle(count):
+            return True
+        return self.store.pack_idle(count)
 
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
         """Apply committed entries. Return False if earlier ones are missing.

@@ -32,7 +32,10 @@ class CommittedOutbox:
 
         `head` is the last op executed here. For `taken_back`, see `Splitter.learn`.
         """
-        if taken_back or self._outbox.synchronize(target, cursor):
+        is_renumbered = taken_back
+        if not taken_back:
+            is_renumbered = self._outbox.synchronize(target, cursor)
+        if is_renumbered:
             # the old numbers must not be sent any more, and the new ones not before they have committed
             self._renumbered_at[target] = head + 1
             self._upto[target] = cursor

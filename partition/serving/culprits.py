@@ -49,10 +49,13 @@ def evidence_against(source: Source, suspects: Iterable[Suspect], *, by_address:
     of_sender = [suspect for suspect in hangs if suspect.source[1] == sender]
     if sum(suspect.deaths for suspect in of_sender) >= QUARANTINE_THRESHOLD:
         return of_sender
-    if not by_address or address == CULPRIT:
+    has_address_tag = address != CULPRIT
+    if not by_address or not has_address_tag:
         return []
     of_address = [suspect for suspect in hangs if suspect.source[0] == address]
-    return of_address if sum(suspect.deaths for suspect in of_address) >= ADDRESS_HANGS else []
+    if sum(suspect.deaths for suspect in of_address) >= ADDRESS_HANGS:
+        return of_address
+    return []
 
 
 @lru_cache(maxsize=65_536)

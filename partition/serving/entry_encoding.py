@@ -38,8 +38,10 @@ class EntryEncoder:
         """The payload of the log's next entry."""
         written, patches = self._written, []
         for image in entry.images:
-            if written and image.oid in written and (patch := make_patch(written.pop(image.oid), image)):
-                patches.append(patch)
+            if written and image.oid in written:
+                patch = make_patch(written.pop(image.oid), image)
+                if patch:
+                    patches.append(patch)
             if len(image.data or b"") >= PATCHED_BYTES:
                 written[image.oid] = image
         if not patches:
@@ -116,9 +118,13 @@ def _decode_joined(payload: bytes, previous: PreviousImage | None) -> Entry:
     changed: dict[int, Image] = {}
 
     def current(oid: int) -> Image | None:
-        return changed[oid] if oid in changed or previous is None else previous(oid)
+        if oid in changed:
+            return changed[oid]
+        assert previous is not None
+        return previous(oid)
 
-    for part in (*(message for message in earlier if isinstance(message, Entry | PatchedEntry)), last):
+    earlier_entries = [message for message in earlier if isinstance(message, Entry | PatchedEntry)]
+    for part in (*earlier_entries, last):
         entry = _apply_patches(part, current if previous else None)
         changed |= {image.oid: image for image in entry.images}
         joined.outputs.extend(entry.outputs)

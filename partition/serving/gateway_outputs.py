@@ -101,9 +101,9 @@ class GatewayOutputs:
         if stream.attempt > 1:
             self.resending[boot] = ResentRequests(boot, self._group.turn, now)
         self._group.gateway_connected(boot)
-        if received <= self._queue.commit and not self._group.session_services.missed_outputs.has_missed(
-            boot, received
-        ):
+        missed_outputs = self._group.session_services.missed_outputs
+        is_ahead_of_log = received > self._queue.commit  # the group has lost entries that had committed
+        if not is_ahead_of_log and not missed_outputs.has_missed(boot, received):
             for op, batch in self._retained.after(boot, received):
                 self._streams.outputs(batch, self._view, op, now)
                 self.track_replies([batch])
@@ -171,8 +171,10 @@ class GatewayOutputs:
             return None
         if due:
             self._receipts_at = now
-        pairs, entry = self._receipts.take(), entry or Entry([])
-        return replace(entry, received=pairs) if pairs else entry
+        if entry is None:
+            entry = Entry([])
+        receipts = self._receipts.take()
+        return replace(entry, received=receipts) if receipts else entry
 
     @property
     def have_everything(self) -> bool:

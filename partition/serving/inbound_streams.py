@@ -219,7 +219,8 @@ class InboundStreams:
     def set_reading(self, reading: bool, now: float) -> None:
         """Record that reading is paused or resumed. A pause does not count towards the peers' timeouts."""
         if not reading:
-            self._paused_since = now if self._paused_since is None else self._paused_since
+            if self._paused_since is None:
+                self._paused_since = now
         elif self._paused_since is not None:
             self._add_pause(now - self._paused_since, now)
             self._paused_since = None
@@ -235,12 +236,13 @@ class InboundStreams:
         if heartbeat:
             self._heartbeat_at = now
         # A long callback blocks the process first, and then pauses reading, because its time slice is over.
-        gap_s = (now if self._paused_since is None else self._paused_since) - self._ticked
+        read_until = now if self._paused_since is None else self._paused_since
+        gap_s = read_until - self._ticked
         if self._ticked and gap_s > BLOCKED_S:
             self._add_pause(gap_s, now)
         if self._paused_since is not None:
-            self.set_reading(True, now)
-            self.set_reading(False, now)
+            self._add_pause(now - self._paused_since, now)
+            self._paused_since = now
         self._ticked = now
         may_send = heartbeat or now - self._acked_at >= ACK_INTERVAL_S
         if may_send:

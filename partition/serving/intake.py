@@ -159,19 +159,24 @@ class Intake:
         group.set_time(now)
         receive_input, stopwatch, just_sent = group.inputs.receive, self._stopwatch, group.outbox.just_sent
         began = ended = stopwatch()
-        until = began + TIME_SLICE_S if are_new else inf
-        busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s if are_new else inf
-        may_wait = are_new and bool(
-            queue.connections or queue.windows.full or began >= busy_at or group.login_backlog
-        )
+        until = busy_at = inf
+        may_wait = False
+        if are_new:
+            until = began + TIME_SLICE_S
+            busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s
+            may_wait = bool(
+                queue.connections or queue.windows.full or began >= busy_at or group.login_backlog
+            )
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished, after_inputs, have_inputs_run = True, False, False
         just_sent.clear()
         note.enter(0, 0, 0)
         with note, self._deadline:
             for row in rows:
-                if may_wait and queue.offer(row, resent, is_busy=ended >= busy_at):
-                    continue
+                if may_wait:
+                    is_queued = queue.offer(row, resent, is_busy=ended >= busy_at)
+                    if is_queued:
+                        continue
                 boot, connection, kind, sequence, body = row
                 if kind == _INPUT:
                     if not after_inputs:
@@ -181,10 +186,11 @@ class Intake:
                         # No handler has run, usually because the input waits for its tick.
                         continue
                     have_inputs_run = True
-                elif check_quarantine and quarantine.request(boot, connection, kind, sequence, body):
-                    # This request has crashed earlier workers, and its gateway has resent it.
-                    continue
                 else:
+                    if check_quarantine:
+                        is_refused = quarantine.request(boot, connection, kind, sequence, body)
+                        if is_refused:
+                            continue  # it has crashed earlier workers, and its gateway has resent it
                     if after_inputs:
                         after_inputs = False
                         # Inputs skip these two steps for speed. This request must not be blamed for a
@@ -194,13 +200,15 @@ class Intake:
                     note.enter(boot, connection, sequence)
                     group.request(boot, connection, kind, sequence, body, now)
                     self._check_descriptors()
-                    # If this request has filled its sender's window, the sender's next one must wait.
-                    if just_sent and queue.fill_windows(row, just_sent):
-                        may_wait = are_new
+                    if just_sent:
+                        is_window_full = queue.fill_windows(row, just_sent)
+                        if is_window_full:
+                            may_wait = are_new  # the sender's next request must wait
                 if group.turn_size > TURN_BYTES:
                     turn_full()
                 started = ended
-                if (ended := stopwatch()) >= busy_at:
+                ended = stopwatch()
+                if ended >= busy_at:
                     may_wait = True
                     if ended >= until:
                         self._budgets.fall_behind(group.dispatcher.clock())

@@ -64,8 +64,9 @@ class Callback(Struct, frozen=True):
         owners = dict.fromkeys(
             (callback.plugin, callback.version) for callback in methods if callback is not None
         )
-        names, versions = zip(*owners, strict=True) if owners else ((), ())
-        return cls(method, " or ".join(names), " or ".join(versions))
+        names = " or ".join(name for name, _ in owners)
+        versions = " or ".join(version for _, version in owners)
+        return cls(method, names, versions)
 
 
 class Quarantine(HangGuard):
@@ -147,10 +148,12 @@ class Quarantine(HangGuard):
                 if len(self._input_sources) >= CACHED_SOURCES:
                     self._input_sources.clear()
                 self._input_sources[caller.session, method] = source
-        error = self._hang_refusal(source, method, caller) if self._suspects.any else None
-        if error is None:
-            self._note.enter_callback(source)
-        return error
+        if self._suspects.any:
+            refusal = self._hang_refusal(source, method, caller)
+            if refusal is not None:
+                return refusal
+        self._note.enter_callback(source)
+        return None
 
     def plugins_changed(self) -> None:
         """Forget the former methods, which would keep their versions in memory."""
@@ -184,13 +187,14 @@ class Quarantine(HangGuard):
         hangs = evidence_against(source, self._suspects.all(), by_address=by_address)
         if not hangs:
             return None
-        if all(hang.source[1] == source[1] for hang in hangs):
+        _, sender, _ = source
+        is_one_sender = all(hang.source[1] == sender for hang in hangs)
+        if is_one_sender:
             whose = f"user {caller.name}" if caller.user else "one request"
         else:
             whose = "the clients at one address"
-        what = (
-            f"made its worker hang {sum(hang.deaths for hang in hangs)} times, and is quarantined for {whose}"
-        )
+        count = sum(hang.deaths for hang in hangs)
+        what = f"made its worker hang {count} times, and is quarantined for {whose}"
         suspect = self._refused(hangs[-1], Callback(code.name, code.plugin, code.version), what)
         return ClientError("quarantined", f"{code.name} {what}", incident=suspect.incident or None)
 

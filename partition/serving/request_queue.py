@@ -186,7 +186,8 @@ class RequestQueue:
         """Schedule the senders whose windows have reopened, or all of them if the queue is full."""
         now = self._stopwatch()
         reopened = self.windows.update(now)
-        for sender in self._senders if self.is_full else reopened:
+        candidates = self._senders if self.is_full else reopened
+        for sender in candidates:
             if sender in self._blocked:
                 self._blocked.remove(sender)
                 self._schedule(sender, now)
@@ -259,15 +260,17 @@ class RequestQueue:
         Those of closed connections stay, because the gateway has forgotten them.
         """
         for binding, rows in list(self.connections.items()):
-            if binding[0] == boot and rows[-1][0][2] != _GONE:
+            last_row, _ = rows[-1]
+            is_closed = last_row[2] == _GONE
+            if binding[0] == boot and not is_closed:
                 self._discard(binding)
                 if binding in self._logins.waiting:
                     self._logins.remove(binding)
-        self._senders = {
-            sender: kept
-            for sender, bindings in self._senders.items()
-            if (kept := deque(filter(self.connections.__contains__, bindings)))
-        }
+        senders, self._senders = self._senders, {}
+        for sender, bindings in senders.items():
+            kept = deque(binding for binding in bindings if binding in self.connections)
+            if kept:
+                self._senders[sender] = kept
         self._blocked.intersection_update(self._senders)
         self.ready = [entry for entry in self.ready if entry[2] in self._senders]
         heapify(self.ready)

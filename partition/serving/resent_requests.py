@@ -37,7 +37,8 @@ class ResentRequests:
 
     def add_replies(self, batch: OutputBatch) -> None:
         """Record the replies in a batch. The current turn's batch is passed again as it grows."""
-        for index in range(self._last_length if batch is self._last_batch else 0, len(batch.kinds)):
+        first_new = self._last_length if batch is self._last_batch else 0
+        for index in range(first_new, len(batch.kinds)):
             if batch.kinds[index] == _REPLY:
                 self._replies[batch.targets[index][0], batch.answers[index]] = batch.bodies[index]
         self._last_batch, self._last_length = batch, len(batch.kinds)
@@ -48,5 +49,9 @@ class ResentRequests:
             self.add_replies(batch)
         _, connection, kind, sequence, _ = row
         reply = self._replies.get((connection, sequence))
-        # A successful login is recognized by its session, and takes the place of its connection's rebind.
-        return reply is not None and (kind not in _LOGINS or bool(unpack_trusted(reply).get("status")))
+        if reply is None:
+            return False
+        if kind not in _LOGINS:
+            return True
+        # A successful login runs again: its session recognizes it, and it replaces its connection's rebind.
+        return bool(unpack_trusted(reply).get("status"))

@@ -72,11 +72,9 @@ class RetainedOutputs:
     def after(self, boot: int, op: int) -> list[tuple[int, OutputBatch]]:
         """The outputs after `op` for a gateway, in order and joined into large batches: (last op, batch)."""
         unconfirmed = self._by_boot.get(boot)
-        return (
-            _joined(boot, [row for row in unconfirmed.batches if row[0] > op])
-            if unconfirmed is not None
-            else []
-        )
+        if unconfirmed is None:
+            return []
+        return _joined(boot, [row for row in unconfirmed.batches if row[0] > op])
 
     def has_upto(self, boot: int, op: int) -> bool:
         """Whether outputs up to `op` are kept for a gateway."""

@@ -52,15 +52,18 @@ class SnapshotSender:
         self._transfers: dict[bytes, _Transfer] = {}
 
     def requested(self, identity: bytes, message: GetSnapshot, now: float) -> SnapshotPart | bool:
-        """Return the part to send; True if the caller must take a snapshot and call `begin`; or else
-        False.
+        """Return the part to send, if any.
+
+        With True, the caller must take a snapshot and call `begin`. With False, the request is ignored.
         """
         for old, old_transfer in list(self._transfers.items()):
             if now - old_transfer.requested_at > TRANSFER_TIMEOUT_S:
                 del self._transfers[old]
         transfer = self._transfers.get(identity)
         if transfer is None or transfer.number != message.request:
-            if message.part or (transfer is None and len(self._transfers) >= MAX_TRANSFERS):
+            if message.part:
+                return False  # it continues an unknown transfer, such as one that has timed out
+            if transfer is None and len(self._transfers) >= MAX_TRANSFERS:
                 return False
             self._transfers[identity] = _Transfer(message.request, now)
             return True
@@ -68,9 +71,14 @@ class SnapshotSender:
         if not transfer.ready:
             return False
         sent = transfer.sent
-        if sent is not None and message.part == sent.part:
-            return sent
-        if message.part != (0 if sent is None else sent.part + 1) or (sent is not None and sent.last):
+        next_part = 0
+        if sent is not None:
+            if message.part == sent.part:
+                return sent  # the part was lost or is late
+            if sent.last:
+                return False
+            next_part = sent.part + 1
+        if message.part != next_part:
             return False
         return self._next_part(transfer, message.part)
 

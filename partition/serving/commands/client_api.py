@@ -35,11 +35,14 @@ def _method(method: Method) -> dict[str, Any]:
 
 def _joins(room: RoomKind) -> list[dict[str, Any]]:
     """Describe the join of a member, and that of a spectator if the kind allows any."""
-    return [
-        {"room": room.name, "watch": watch, "arguments": _arguments((*by, *hook.signature.parameters))}
-        for watch, hook, by in ((False, room.join, room.by), (True, room.hooks.get("on_watch"), ()))
-        if hook is not None
-    ]
+    joins = []
+    if room.join is not None:
+        arguments = _arguments((*room.by, *room.join.signature.parameters))
+        joins.append({"room": room.name, "watch": False, "arguments": arguments})
+    if (on_watch := room.hooks.get("on_watch")) is not None:
+        arguments = _arguments(on_watch.signature.parameters)
+        joins.append({"room": room.name, "watch": True, "arguments": arguments})
+    return joins
 
 
 def _arguments(parameters: Iterable[Parameter]) -> list[dict[str, Any]]:

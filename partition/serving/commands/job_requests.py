@@ -15,10 +15,16 @@ CANCEL_SLICE_S: Final = 0.01
 
 def list_jobs(request: ListJobs, group: Group, now: float) -> JobPage:
     """Return the matches among the next batch of stored jobs."""
-    rows, last = [], None
-    for image in next(group.store.batches(JOB, parse_oid(request.after) if request.after else -1), []):
-        row, last = group.jobs.describe(image.oid), image.oid
-        if row is not None and request.job in ("", row.job) and request.user in ("", row.user):
+    above = parse_oid(request.after) if request.after else -1
+    batch = next(group.store.batches(JOB, above), [])
+    rows = []
+    last = None
+    for image in batch:
+        last = image.oid
+        row = group.jobs.describe(image.oid)
+        if row is None:
+            continue
+        if request.job in ("", row.job) and request.user in ("", row.user):
             rows.append(row)
             if len(rows) == request.limit:
                 break

@@ -36,8 +36,11 @@ def refuse_during_replay(request: Request[object], group: Group) -> None:
 
     A pending entry would overwrite a new ban, and a new role would be recorded together with revoked ones.
     """
-    only_reads = isinstance(request, players.ChangeRoles) and not (request.add or request.remove)
-    if group.core.ledger.is_replaying and isinstance(request, CHANGES_GAME_DATA) and not only_reads:
+    if not isinstance(request, CHANGES_GAME_DATA):
+        return
+    if isinstance(request, players.ChangeRoles) and not request.add and not request.remove:
+        return  # it only reads the roles
+    if group.core.ledger.is_replaying:
         raise Retryable(f"the ledger is being applied after a restore; nothing was changed: {TRY_AGAIN}")
 
 
@@ -75,10 +78,15 @@ def _matches(request: ledger.ListLedger, entry: Entry) -> bool:
     if text in entry.reference.lower():
         return True
     # The number on a buyer's invoice is often not the key, but another field of the request.
-    if not entry.is_payment or not entry.packed or (webhook := entry.details().webhook) is None:
+    if not entry.is_payment or not entry.packed:
+        return False
+    webhook = entry.details().webhook
+    if webhook is None:
         return False
     sent = f"{webhook.target} {webhook.body.decode(errors='replace')}".lower()
-    spellings = (text, json.dumps(request.search)[1:-1], quote_plus(request.search))
+    in_json = json.dumps(request.search)[1:-1]
+    in_form = quote_plus(request.search)
+    spellings = (text, in_json, in_form)
     return any(spelling.lower() in sent for spelling in spellings)
 
 

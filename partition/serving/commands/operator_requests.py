@@ -35,7 +35,7 @@ from partition.features.undo.areas import describe_area, locate_bodies
 from partition.group import Group
 from partition.kernel.handlers import policies
 from partition.kernel.handlers.arguments import NAME_ARGUMENT
-from partition.kernel.handlers.effects import Call, Outcome
+from partition.kernel.handlers.effects import Call, CallEffect, Outcome
 from partition.kernel.handlers.invocation import stored_call
 from partition.messages.callers import operator
 from partition.objects.schema.kinds import Kind
@@ -150,19 +150,30 @@ def _run_internal(
     request: objects.CallMethod | objects.CallMethodIfExists, group: Group, now: float
 ) -> Outcome:
     group.set_time(now)
-    fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
+    fields = dict(request.fields)
+    if request.name:
+        fields[NAME_ARGUMENT] = request.name
     caller, me = operator(request.operator), parse_oid(request.oid)
     outcome = group.executor.execute_now(
         stored_call(group.plugins, policies.COMMAND, request.method, me, caller, fields)
     )
-    awaited = [each for each in outcome.effects if isinstance(each, Call) and each.deferred]
-    awaits_reply = isinstance(request, objects.CallMethod) and request.awaits_reply
-    if (awaits_reply and any(getattr(each, "deferred", False) for each in outcome.effects)) or any(
-        each.rerun or ((method := group.plugins.called(each.method)) and method.signature.borrows)
-        for each in awaited
-    ):
+    awaited = [effect for effect in outcome.effects if getattr(effect, "deferred", False)]
+    if isinstance(request, objects.CallMethod) and request.awaits_reply:
+        must_wait = bool(awaited)
+    else:
+        must_wait = any(_is_transaction(effect, group) for effect in awaited)
+    if must_wait:
         raise StartsTransaction(me, caller, outcome, partial(_encode_returned, request))
     return outcome
+
+
+def _is_transaction(effect: CallEffect, group: Group) -> bool:
+    if not isinstance(effect, Call):
+        return False
+    if effect.rerun:
+        return True
+    method = group.plugins.called(effect.method)
+    return method is not None and bool(method.signature.borrows)
 
 
 def _encode_returned(request: objects.CallMethod | objects.CallMethodIfExists, value: Value) -> object:

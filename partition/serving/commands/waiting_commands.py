@@ -103,7 +103,8 @@ class WaitingCommand:
 
     def _fail(self, error: ClientError | ClusterError) -> None:
         if isinstance(error, ClientError):
-            error = (NotFound if error.error == "not_found" else ClusterError)(str(error))
+            error_type = NotFound if error.error == "not_found" else ClusterError
+            error = error_type(str(error))
         self._answer(AdminReply.failure(self._number, error))
 
     def _answer(self, reply: AdminReply) -> None:
