@@ -169,7 +169,8 @@ class Client:
             self.join(name, chunks=True, floors=True)
         except ClientError:
             self._worlds.pop(name)
-            self._worlds |= {name: former} if former else {}
+            if former:
+                self._worlds[name] = former
             raise
         declared = self._cluster.plugins.worlds[name].declared
         self._cluster.advance(1 / declared.hz)
@@ -191,49 +192,57 @@ class Client:
 
     def _receive(self, kind: OutputKind, message: Message) -> None:
         if kind is OutputKind.REPLY:
-            number = message.get("id")
-            if message["msg"] == "session.resume" and message["status"] != 0:
-                self.closed, self.connected = str(message["error"]), False
-                self.resume_error = message
-            if type(number) is not int or not self.connected:
-                return
-            request = self.unanswered.pop(number, None)
-            if request is not None:
-                self.replies[number] = message
-                if request["msg"] == "room.join":
-                    self._seen(message.get("room", request.get("room")), message.get("seq"))
+            self._receive_reply(message)
         elif kind is OutputKind.BOUND:
             self.token = str(message["resume"])
         elif kind is OutputKind.CLOSE:
             self.closed, self.connected = str(message["reason"]), False
         else:
-            n = message.get("n")
-            if type(n) is int:
-                if n <= self.last_event:
-                    return
-                self.last_event = n
-            if message["msg"] == "room.left":
-                self.rooms.pop(str(message["room"]), None)
-                self._shared.pop(str(message["room"]), None)
-            elif message["msg"] == "room.shared" and (
-                view := self._worlds.get(str(message["room"]).partition(":")[0])
-            ):
-                view._receive(message)
+            self._receive_event(message)
+
+    def _receive_reply(self, reply: Message) -> None:
+        if reply["msg"] == "session.resume" and reply["status"] != 0:
+            self.closed = str(reply["error"])
+            self.connected = False
+            self.resume_error = reply
+        number = reply.get("id")
+        if type(number) is not int or not self.connected:
+            return
+        request = self.unanswered.pop(number, None)
+        if request is None:
+            return  # a repeated request can be answered twice
+        self.replies[number] = reply
+        if request["msg"] == "room.join":
+            self._seen(reply.get("room", request.get("room")), reply.get("seq"))
+
+    def _receive_event(self, event: Message) -> None:
+        number = event.get("n")
+        if type(number) is int:
+            if number <= self.last_event:
+                return  # a duplicate
+            self.last_event = number
+        if event["msg"] == "room.shared":
+            world_name = str(event["room"]).partition(":")[0]
+            if world_name in self._worlds:
+                self._worlds[world_name]._receive(event)
                 return
-            elif message["msg"] in ("room.shared", "session.shared"):
-                room = str(message.get("room", ""))
-                if type(ack := message.get("ack")) is int:
-                    self._acks[room] = ack
-                if message.get("all"):
-                    self._shared[room] = {}
-                apply(self._shared.setdefault(room, {}), deepcopy(message))
-            elif message["msg"] == "session.state" and n is None:
-                name = str(message["state"])
-                if message.get("all"):
-                    self._states[name] = {}
-                apply(self._states[name], deepcopy(message))
-            self._seen(message.get("room"), message.get("seq"))
-            self.received.append(message)
+        if event["msg"] == "room.left":
+            self.rooms.pop(str(event["room"]), None)
+            self._shared.pop(str(event["room"]), None)
+        elif event["msg"] in ("room.shared", "session.shared"):
+            room = str(event.get("room", ""))
+            if type(ack := event.get("ack")) is int:
+                self._acks[room] = ack
+            if event.get("all"):
+                self._shared[room] = {}
+            apply(self._shared.setdefault(room, {}), deepcopy(event))
+        elif event["msg"] == "session.state" and number is None:
+            name = str(event["state"])
+            if event.get("all"):
+                self._states[name] = {}
+            apply(self._states[name], deepcopy(event))
+        self._seen(event.get("room"), event.get("seq"))
+        self.received.append(event)
 
     def _seen(self, room: Value, seq: Value) -> None:
         """Note the last event that this client has received from a room."""

@@ -94,7 +94,10 @@ def use_tile(
 ) -> T:
     """Run a function that reads or sets one tile, as a handler in the group that stores the tile."""
     worlds, results = cluster.plugins.worlds, list[T]()
-    if (world := worlds.get(world_name or " ".join(worlds))) is None:
+    if not world_name and len(worlds) == 1:
+        (world_name,) = worlds
+    world = worlds.get(world_name)
+    if world is None:
         raise ValueError(
             f"pass the name of a world as `world`; the plugins have: {', '.join(worlds) or 'none'}"
         )
@@ -141,16 +144,18 @@ def _run(cluster: Cluster, oid: int, invocation: Invocation) -> None:
         finally:
             cluster.faults = faults
 
-    while isinstance(error := (outcome := attempt()).error, DataMissing):
-        if error.oid in missing:
-            break
-        missing.add(error.oid)
+    outcome = attempt()
+    while isinstance(outcome.error, DataMissing) and outcome.error.oid not in missing:
+        missing.add(outcome.error.oid)
         cluster.settle()
+        outcome = attempt()
     cluster.write(oid, lambda _: outcome, invocation.caller)
 
 
 def _check_position(at: object) -> None:
-    if not (at is None or isinstance(at, str) or (isinstance(at, tuple | list) and len(at) == 2)):
+    if at is None or isinstance(at, str):
+        return
+    if not isinstance(at, tuple | list) or len(at) != 2:
         raise ValueError(f"`at` must be a point (x, y) or the name of a map object, not {at!r}")
 
 

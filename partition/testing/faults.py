@@ -33,8 +33,12 @@ class HandlerFaults:
         self.random = Random(f"faults {seed}")
         self.injected: list[str] = []
         self._timeouts, self._errors = timeouts, errors
-        handlers = [only] if isinstance(only, str) or callable(only) else only
-        self._only = None if handlers is None else {_identity(each): each for each in handlers}
+        self._only: dict[str | SourceLine, Handler] | None = None
+        """The handlers that can fail, or None for all."""
+        if isinstance(only, str) or callable(only):
+            self._only = {_identity(only): only}
+        elif only is not None:
+            self._only = {_identity(each): each for each in only}
         self._seen: set[str | SourceLine] = set()
 
     def strike(self, method: Method) -> None:
@@ -44,9 +48,13 @@ class HandlerFaults:
             self._seen.update(identities)
             if self._only.keys().isdisjoint(identities):
                 return
-        if (dice := self.random.random()) < self._timeouts + self._errors:
-            self.injected.append(method.name)
-            raise HandlerTimeout(INJECTED) if dice < self._timeouts else RuntimeError(INJECTED)
+        dice = self.random.random()
+        if dice >= self._timeouts + self._errors:
+            return
+        self.injected.append(method.name)
+        if dice < self._timeouts:
+            raise HandlerTimeout(INJECTED)
+        raise RuntimeError(INJECTED)
 
     def unused_warning(self) -> str:
         """Return a warning about the handlers in `only` that never ran and may be misspelt, or ""."""

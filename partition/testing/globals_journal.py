@@ -47,6 +47,7 @@ def _same(one: object, other: object) -> bool:
 
 
 def _read(holder: Any) -> dict[Any, Any]:
+    """Return a shallow copy of a holder's content, under the keys that `_write` takes."""
     if isinstance(holder, dict):
         return dict(dict.items(holder))
     if isinstance(holder, type):
@@ -66,19 +67,32 @@ def _read(holder: Any) -> dict[Any, Any]:
 
 
 def _write(holder: Any, key: Any, value: Any) -> None:
-    if isinstance(holder, dict):
-        holder.pop(key) if value is _ABSENT else holder.__setitem__(key, value)
+    if value is _ABSENT:
+        _delete(holder, key)
+    elif isinstance(holder, dict):
+        holder[key] = value
     elif isinstance(holder, type):
-        type.__delattr__(holder, key) if value is _ABSENT else type.__setattr__(holder, key, value)
+        type.__setattr__(holder, key, value)
     elif isinstance(holder, set):
-        holder.discard(key) if value is _ABSENT else holder.add(key)
+        holder.add(key)
     elif isinstance(holder, list | deque | bytearray):
         holder.clear()
         holder.extend(value)
     elif isinstance(holder, memoryview):
         holder[:] = value
     else:
-        key.__delete__(holder) if value is _ABSENT else key.__set__(holder, value)
+        key.__set__(holder, value)  # the key is a slot's descriptor
+
+
+def _delete(holder: Any, key: Any) -> None:
+    if isinstance(holder, dict):
+        holder.pop(key)
+    elif isinstance(holder, type):
+        type.__delattr__(holder, key)
+    elif isinstance(holder, set):
+        holder.discard(key)
+    else:
+        key.__delete__(holder)
 
 
 def _is_internal(key: object) -> bool:
@@ -97,7 +111,9 @@ class GlobalsJournal:
         self.own_modules: set[str] = set()
         self._seen: dict[int, object] = {}
         self._holders: list[tuple[Any, dict[Any, Any]]] = []
+        """Each holder, with its content at the last comparison."""
         self._generators: list[tuple[Any, Any]] = []
+        """Each `Random`, `count` and `lru_cache`, with the start to which `_rewind` returns it."""
         self._changes: dict[tuple[int, Any], list[tuple[object, object]]] = {}
         """By holder and key, the values before and after. A test's change in between starts a new pair."""
 
@@ -164,12 +180,15 @@ class GlobalsJournal:
                     continue
                 if self.is_recording:
                     changes = self._changes.setdefault((index, key), [])
-                    is_sequel = changes and _same(changes[-1][1], before)
-                    changes.append((changes.pop()[0] if is_sequel else before, after))
+                    continues_last_change = changes and _same(changes[-1][1], before)
+                    if continues_last_change:
+                        before, _ = changes.pop()
+                    changes.append((before, after))
                 elif not _is_internal(key):
                     self._follow(after if type(after) is _Items else [after], is_patch=True)
 
     def _add(self, holder: object) -> list[object]:
+        """Watch a holder, and return the values in it."""
         self._seen[id(holder)] = holder
         state = _read(holder)
         if state or isinstance(holder, _CONTAINERS):
@@ -182,7 +201,8 @@ class GlobalsJournal:
         pending: list[Any] = list(values)
         is_complete = True
         while pending:
-            cls = type(value := pending.pop())
+            value = pending.pop()
+            cls = type(value)
             if is_constant_type(cls) or id(value) in self._seen:
                 continue
             self._seen[id(value)] = value
@@ -227,7 +247,8 @@ def _is_plain(root: object) -> bool:
     """Whether a library's object is only data. Restoring one with a lock or a socket would corrupt it."""
     pending, seen = [root], set()
     while pending:
-        cls = type(value := pending.pop())
+        value = pending.pop()
+        cls = type(value)
         if is_constant_type(cls) or issubclass(cls, type | FunctionType) or id(value) in seen:
             continue
         seen.add(id(value))

@@ -85,11 +85,13 @@ class SharedPackage(PluginPackage):
         """Return the modules whose files, environment variables or imported functions have changed."""
         # As in any program, a module that both sides import by an absolute name is executed only once.
         common = self.held.intersection(self.aliases.values())
-        return {
-            name
-            for name, inputs in self._inputs.items()
-            if any(read() != old for read, old in (inputs[:1] if name in common else inputs))
-        }
+        outdated = set()
+        for name, inputs in self._inputs.items():
+            if name in common:
+                inputs = inputs[:1]  # only its source counts
+            if any(read() != old for read, old in inputs):
+                outdated.add(name)
+        return outdated
 
     def discard(self) -> None:
         """After a failed load, keep the test's modules, but not a `Plugin` with half of its declarations."""
@@ -98,7 +100,7 @@ class SharedPackage(PluginPackage):
             return
         for name, inputs in self._inputs.items():
             if _plugins_in(self.modules.get(name)):
-                inputs.insert(0, (object, None))
+                inputs.insert(0, (object, None))  # never equal, so the module counts as outdated
 
     def reusable(self, outdated: set[str]) -> list[str] | None:
         """Return the modules that a new import takes over, or None if this import can serve as a whole."""
@@ -134,7 +136,8 @@ class SharedPackage(PluginPackage):
             if isinstance(loader := getattr(module, "__loader__", None), PackageLoader):
                 loader.package = self
                 for child, value in list(vars(module).items()):
-                    if isinstance(value, ModuleType) and value.__name__ == f"{name}.{child}" not in names:
+                    is_submodule = isinstance(value, ModuleType) and value.__name__ == f"{name}.{child}"
+                    if is_submodule and value.__name__ not in names:
                         delattr(module, child)
                 self.journal.watch(module)
 
@@ -152,7 +155,8 @@ def _environment_reads() -> Iterator[Inputs]:
     def read(environment: Any, key: Any) -> Any:
         value = None
         try:
-            return (value := outer(environment, key))
+            value = outer(environment, key)
+            return value
         finally:
             if key != "PYTEST_CURRENT_TEST":
                 inputs.append((partial(environment.get, key), value))

@@ -287,8 +287,11 @@ class TestWorld:
         * `user`: the user as whom the request is authenticated.
         * `address`: the sender's IP address, for `ctx.address`.
         """
-        data = body if isinstance(body, bytes) else str(body).encode()
-        if not isinstance(body, str | bytes):
+        if isinstance(body, bytes):
+            data = body
+        elif isinstance(body, str):
+            data = str(body).encode()
+        else:
             data = json.dumps(body).encode()
         login = {}
         if user:

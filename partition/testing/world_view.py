@@ -153,7 +153,9 @@ class WorldView:
         return {**floor, **deepcopy(entity.fields), "id": entity.id, "kind": entity.kind, "x": x, "y": y}
 
     def _send(self, inputs: list[tuple[int, str, Message]]) -> None:
-        for number, method, fields in inputs if self._state.zone else ():
+        if not self._state.zone:
+            return  # the next full frame resends them
+        for number, method, fields in inputs:
             frame: list[Value] = [self._state.zone, number, method, fields, 0.0]
             self._client._cluster.gateway.queue_input(self._client, frame)
 
