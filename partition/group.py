@@ -115,13 +115,26 @@ class Group:
             session_max_age_s=session_max_age_s,
             history=history,
         )
-        self.first_partition, self.turn, self.system_objects = core.first_partition, core.turn, core.objects
-        self.sessions, self.rooms, self.timers = core.sessions, core.rooms, core.timers
-        self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
-        self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
-        self.reply_sender, self.rejections, self.loans = core.reply_sender, core.rejections, core.loans
-        self.executor, self.retries = core.executor, core.executor.retries
-        self.timer_runs, self.user_hooks, self.stops = core.timer_runs, core.user_hooks, core.stops
+        self.first_partition = core.first_partition
+        self.turn = core.turn
+        self.system_objects = core.objects
+        self.sessions = core.sessions
+        self.rooms = core.rooms
+        self.timers = core.timers
+        self.transients = core.transients
+        self.rounds = core.rounds
+        self.outbox = core.outbox
+        self.router = core.router
+        self.outcomes = core.outcomes
+        self.calls = core.calls
+        self.reply_sender = core.reply_sender
+        self.rejections = core.rejections
+        self.loans = core.loans
+        self.executor = core.executor
+        self.retries = core.executor.retries
+        self.timer_runs = core.timer_runs
+        self.user_hooks = core.user_hooks
+        self.stops = core.stops
         self.states = core.states
         self.recall = Recall(core)
         self._avatar_deletions = core.avatar_deletions
@@ -212,7 +225,8 @@ class Group:
         Loading finishes an interrupted reload, which can write more than fits one log entry. `on_turn` then
         receives the turns that are full, and must commit them before any later turn.
         """
-        rooms, sessions = self.room_services, self.session_services
+        rooms = self.room_services
+        sessions = self.session_services
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
@@ -256,7 +270,8 @@ class Group:
     def set_time(self, now: float) -> None:
         """Set the time for all following events."""
         offset = self.dispatcher.world_offset = self.clock.world_offset if self.clock is not None else 0.0
-        self.turn.now, self.turn.world_time = now, now + offset
+        self.turn.now = now
+        self.turn.world_time = now + offset
 
     @contextmanager
     def event(self, now: float | None = None) -> Iterator[None]:

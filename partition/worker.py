@@ -202,7 +202,8 @@ class Worker:
         self._connect()
 
     def _connect(self) -> None:
-        options, locations = self._options, self._options.locations
+        options = self._options
+        locations = self._options.locations
         self._state = self._new_state()
         self._plugin_commands = PluginCommands(
             self._loop,
@@ -328,7 +329,8 @@ class Worker:
         if has_new_role or has_new_view:
             log.info("worker.role", role=role.role, grant=role.grant, era=role.era, view=role.view)
         if role.cluster_id:
-            self._access.cluster_id, self._access.has_log = role.cluster_id, role.commit > 0
+            self._access.cluster_id = role.cluster_id
+            self._access.has_log = role.commit > 0
         if self._services is None and role.era and self._access.cluster_id:
             self._start_services()
         if self._state.archiver is not None and self._active is None:
@@ -359,7 +361,8 @@ class Worker:
             self._clock.follow(role.clock)
 
     def _status(self, announced: int) -> WorkerStatus:
-        backup, active = self._state.backup, self._active
+        backup = self._state.backup
+        active = self._active
         if backup is None:
             return WorkerStatus()
         if active is None:
@@ -442,7 +445,9 @@ class Worker:
             self._gossip.send(self._attachment.current())
 
     def _promote(self, role: Role) -> None:
-        backup, archiver, services = self._state.backup, self._state.archiver, self._services
+        backup = self._state.backup
+        archiver = self._state.archiver
+        services = self._services
         assert backup is not None and archiver is not None and services is not None
         if self._globals.is_pending:
             # The grant has crossed the report that revokes it, and the group may have no other worker.
@@ -590,7 +595,8 @@ class Worker:
         return replace(current, is_loading=True) if self._globals.is_pending else current
 
     def _metrics(self) -> list[Sample]:
-        active, archiver = self._active, self._state.archiver
+        active = self._active
+        archiver = self._state.archiver
         return [] if active is None or archiver is None else primary_samples(self._group, active, archiver)
 
     # --- shutdown ---

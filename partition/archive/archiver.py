@@ -269,14 +269,16 @@ class Archiver:
         with self._changed:
             connection.give_up_at = self._give_up_at
             self._connection = connection
-        row, present = sql.read_group(connection, self._group), sql.current_round(connection)
+        row = sql.read_group(connection, self._group)
+        present = sql.current_round(connection)
         with self._changed:
             self._machine.opened(row, time.monotonic())
             self._machine.current_round(present, time.monotonic())
 
     def _write(self, request: Write) -> None:
         assert self._connection is not None
-        result, present = sql.write(self._connection, self._group, self._machine.era, request), 0
+        result = sql.write(self._connection, self._group, self._machine.era, request)
+        present = 0
         with self._changed:
             match result:
                 case sql.Written():
@@ -302,7 +304,8 @@ class Archiver:
         lacks = ""
         if present and self._group == rounds.GROUP:
             progress = rounds.advance(self._connection)
-            present, lacks = progress.round, progress.lacks
+            present = progress.round
+            lacks = progress.lacks
         with self._changed:
             self._machine.current_round(present, time.monotonic(), lacks)
 

@@ -180,7 +180,8 @@ class HistoryExpiry:
         first = UUID(int=int(until * 1000) << 80)
         # A segment is locked while it is divided, which can take minutes. The archiver must not wait.
         with suppress(LockNotAvailable), connection.transaction():
-            self._next, remaining = now + EXPIRY_INTERVAL_S, EXPIRED_ROWS
+            self._next = now + EXPIRY_INTERVAL_S
+            remaining = EXPIRED_ROWS
             connection.execute("LOCK TABLE history IN ROW EXCLUSIVE MODE NOWAIT")
             for name in segment_names(connection):
                 remaining -= connection.execute(EXPIRE.format(name), (first, until, remaining)).rowcount

@@ -143,7 +143,8 @@ class ArchiveMachine:
             raise ValueError(
                 f"operation {op} was added after {self.head}: every operation must be added, in order"
             )
-        kinds, new_round = checked_kinds(images), 0
+        kinds = checked_kinds(images)
+        new_round = 0
         if ROUND in kinds:
             new_round = max(round_in(image) for image in images if image.kind == ROUND)
         if new_round > self.round:
@@ -212,7 +213,9 @@ class ArchiveMachine:
         self.active = True
         self._announced = 0
         self._deposed = self._requested = self._is_idle = False
-        self._retry_at, self._failures, self._used_at = now, 0, now
+        self._retry_at = now
+        self._failures = 0
+        self._used_at = now
         self._request_state()
 
     def demote(self) -> None:
@@ -298,14 +301,16 @@ class ArchiveMachine:
         `lacks` describes the changes that no complete round contains, or is "".
         """
         if lacks != self._lacks:
-            self._lacks, self._lacks_since = lacks, now
+            self._lacks = lacks
+            self._lacks_since = now
         may_idle = self._idle_s < inf
         stuck_s = now - max(self._lacks_since, self._woke_at)
         if lacks and may_idle and stuck_s >= min(self._idle_s, WAKE_S):
             self._woke_at = now
             self.reports.append(Woke())
         if number > max(self.round, self._announced):
-            self._announced, self._used_at = number, now
+            self._announced = number
+            self._used_at = now
             self.reports.append(RoundBegan(number))
 
     def written(self) -> None:
@@ -334,7 +339,8 @@ class ArchiveMachine:
         self.phase = Phase.CLOSED
         if self.active and not self._error:
             self.reports.append(Down(error))
-        self._error, self._error_state = error or "unknown error", trouble
+        self._error = error or "unknown error"
+        self._error_state = trouble
         self._failures += 1
         self._retry_at = now + ARCHIVE_RETRY_MS.delay(self._failures) / 1000
 

@@ -240,10 +240,13 @@ class HistoryPurge:
         if newest is None:
             return
         op, number, kind, schema, data = newest
-        position, state = (op, number + 1), None if data is None else Image(oid, kind, schema, data)
+        position = (op, number + 1)
+        state = None if data is None else Image(oid, kind, schema, data)
         while rows := self._connection.execute(ROWS, (to_bigint(oid), *position, BATCH_ROWS)).fetchall():
             for op, number, action, *columns in rows:
-                position, stored, after = (op, number), StoredState(*columns), state
+                position = (op, number)
+                stored = StoredState(*columns)
+                after = state
                 try:
                     state = former_state(oid, after, stored)
                 except ValueError:

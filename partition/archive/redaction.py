@@ -67,7 +67,8 @@ class StateRewriter:
 
     def rewrite(self, state: Image, was_replaced_by_erasure: bool) -> Image | None:
         """Return what replaces a state, or None if it can stay."""
-        data, marks = state.data or b"", self._marks_in(state.data)
+        data = state.data or b""
+        marks = self._marks_in(state.data)
         self._retained_marks &= marks
         if marks == self._retained_marks:
             if MARK in data:  # an interrupted purge has been here, and older states may remain

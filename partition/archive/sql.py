@@ -336,7 +336,8 @@ class Snapshot:
 
     def renew(self) -> None:
         """Start a new transaction, so that the snapshot shows the current state."""
-        connection, group = self._connection, self._group
+        connection = self._connection
+        group = self._group
         if connection.info.transaction_status:
             connection.execute("COMMIT")
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")

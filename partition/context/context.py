@@ -401,7 +401,8 @@ class RunContext(Context):
         view: tuple[float, float, float] | None,
         follow: Follow | None,
     ) -> None:
-        caller, me = self.caller, self.transaction.get(self.me) if self.me is not None else None
+        caller = self.caller
+        me = self.transaction.get(self.me) if self.me is not None else None
         if user is None:
             oid = default_user(what, me, caller, self._environment.people)
         else:

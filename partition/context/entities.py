@@ -76,7 +76,8 @@ class RunEntities(Struct, gc=False):
         """Create an entity in the handler's partition."""
         context = self._context
         context.require_open()
-        declared, known_id = self._kinds[kind], fields.get("entity_id")
+        declared = self._kinds[kind]
+        known_id = fields.get("entity_id")
         values = {"entity_id": _NO_ID, **with_references(fields)}
         entity = cast(E, context.transaction.create(declared.kind, values, known_id and known_id.oid))
         entity.entity_id = Ref(entity._oid)
@@ -101,7 +102,8 @@ class RunEntities(Struct, gc=False):
 
     def _set_footprint(self, entity: Entity, is_present: bool) -> None:
         """Change an entity's tiles in this transaction if possible. Otherwise its zone reports them."""
-        context, world = self._context, entity.DECLARATION.world
+        context = self._context
+        world = entity.DECLARATION.world
         if context.can_restart and entity.map in world.named_maps:
             context.terrain(world.name, entity.place)
             assert context.participant is not None
@@ -168,9 +170,11 @@ class RunEntities(Struct, gc=False):
 
     def instance_of(self, entity: Entity, kind: type[N]) -> N | None:
         """See `Instance.of`."""
-        context, world = self._context, entity.DECLARATION.world.name
+        context = self._context
+        world = entity.DECLARATION.world.name
         self.require_own(entity, "reach the state of its instance")
-        state, zone = context.plugins.worlds[world].instance_at(entity.place), f"{world}:{entity.place}"
+        state = context.plugins.worlds[world].instance_at(entity.place)
+        zone = f"{world}:{entity.place}"
         if state is None or not issubclass(state.cls, kind):
             return None
         if entity.zone != zone:
@@ -189,7 +193,8 @@ class RunEntities(Struct, gc=False):
 
     def owned_instances(self, world: str, user: Target) -> list[tuple[type[Instance], str]]:
         """Return the class and name of each instance that a user owns."""
-        zones, declared = self._zones.instances_of(world, oid_of(user)), self._context.plugins.worlds[world]
+        zones = self._zones.instances_of(world, oid_of(user))
+        declared = self._context.plugins.worlds[world]
         places = [zone.partition(":")[2] for zone, is_owner in zones.items() if is_owner]
         return [(state.cls, split_place(at)[1]) for at in places if (state := declared.instance_at(at))]
 

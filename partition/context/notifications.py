@@ -35,7 +35,8 @@ def has_no_answer(function: Callable[..., Any], owner: type | None) -> bool:
 
 def _raises(function: Callable[..., Any], owner: type | None, seen: set[object]) -> bool:
     seen.add(function)
-    nodes, scope = _nodes(function), inspect.getclosurevars(function)
+    nodes = _nodes(function)
+    scope = inspect.getclosurevars(function)
     known = [*scope.globals.values(), *scope.nonlocals.values()]
     attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
     if "check" in attributes or any(isinstance(node, ast.Raise | ast.Assert) for node in nodes):

@@ -50,7 +50,8 @@ class RunObjects(Objects):
 
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         self._context.require_open()
-        oid, me = self._context.stored_id(target), self._context.me
+        oid = self._context.stored_id(target)
+        me = self._context.me
         if oid in self._transaction.borrowed:
             live = self._transaction.get_borrowed(oid)
             return live if kind is None or isinstance(live, kind) else None

@@ -40,7 +40,8 @@ def new_launch(
             f"launch: the fields of this {kind.kind.name} have {len(packed)} bytes; at most {NEARBY_BYTES} "
             "are allowed"
         )
-    route, reach = read_route(launcher.route), kind.flight.declared.range
+    route = read_route(launcher.route)
+    reach = kind.flight.declared.range
     x, y = route.position(time)
     dx, dy = toward[0] - x, toward[1] - y
     angle = atan2(dy, dx) if dx or dy else route.direction(time) or 0.0  # aimed at itself, it flies ahead
@@ -67,7 +68,8 @@ def new_launch(
 
 
 def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, Any]) -> dict[str, Any]:
-    label, fields = f"launch: projectile {kind.kind.name}", {}
+    label = f"launch: projectile {kind.kind.name}"
+    fields = {}
     if unknown := given.keys() - names:
         raise TypeError(f"{label} has no field {min(unknown)!r}; its fields: {', '.join(names) or 'none'}")
     for name in names:
@@ -108,7 +110,8 @@ def pack_impact(launch: Launch, kind: str, key: str, point: Point) -> bytes:
 def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projectile:
     """Return the projectile for a handler in a zone. It belongs to no transaction, so nothing stores it."""
     name, key, place, (x, y), point, shooter, spared, packed, *elevations = msgpack.unpackb(impact)
-    kind, ref = kinds.by_name[name], Ref[Any](key)
+    kind = kinds.by_name[name]
+    ref = Ref[Any](key)
     fields = {
         name: kind.fields[name].adapted(value)[0]
         for name, value in msgpack.unpackb(packed, strict_map_key=False).items()

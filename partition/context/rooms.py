@@ -94,11 +94,13 @@ class RunRoom(Room):
         self._context.add(RoomSend(room=self._name, fields=_event_fields(self._name, fields)))
 
     def update(self, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
-        checked, place = _volatile_value(key, value), None if at is None else checked_place(at)
+        checked = _volatile_value(key, value)
+        place = None if at is None else checked_place(at)
         self._context.add(RoomUpdate(room=self._name, key=key, value=checked, at=place))
 
     def join(self, user: Target, *others: Target, then: Callback | None = None, **fields: Any) -> Reply:
-        context, kind = self._context, self._context.plugins.room_kind(self._name)
+        context = self._context
+        kind = self._context.plugins.room_kind(self._name)
         continuation = context.continuation(then)
         sent = outgoing_fields(fields, f"the fields of a join of room {self._name}")
         arguments: Message = {}

@@ -21,7 +21,8 @@ MAX_CURSOR_CHARS: Final = 4 * SEARCH_TEXT_BYTES
 def check_searchable(kind: Kind) -> None:
     """Raise TypeError unless all entries of a kind's `search` can be indexed."""
     for name, path in searched_paths(kind).items():
-        label, field = f"kind {kind.name} cannot be searched by {name!r}", kind.fields.get(path.root)
+        label = f"kind {kind.name} cannot be searched by {name!r}"
+        field = kind.fields.get(path.root)
         if field is not None and (field.transient or field.sensitive):
             raise TypeError(f"{label}, which is transient or sensitive; use an ordinary stored field")
         if path.item_type is not None and any(name in entry[1:] for entry in kind.search):
@@ -52,7 +53,8 @@ def checked_search(
     show: Callable[..., Any],
 ) -> Search:
     """Raises ClientError for the values that clients usually choose, and else TypeError or ValueError."""
-    selection, cls = select(kind, where, order_by), kind.cls
+    selection = select(kind, where, order_by)
+    cls = kind.cls
     if not isfunction(show) or getattr(cls, show.__name__, None) is not show:
         raise TypeError(
             f"`show` must be a method of {cls.__name__}: define `def summary(self, ctx)` there, and write "

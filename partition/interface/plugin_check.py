@@ -27,7 +27,8 @@ def load_as_workers_do(
         for group in range(config.cluster.partition_groups)
     }
     system.limit_library_threads()
-    limit, empty = config.limits.worker_memory_mb << 20, system.used_memory()
+    limit = config.limits.worker_memory_mb << 20
+    empty = system.used_memory()
     notes: set[str] = set()
     for group in group_by_plugin_set.values():
         if limit:  # the plugins of other groups do not count

@@ -409,7 +409,8 @@ class Calls:
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
         """Apply the effects of a step of a call, and return its result unless the step has deferred it."""
-        footprint, kinds = request.footprint, self._outcomes.dispatcher.plugins.kinds
+        footprint = request.footprint
+        kinds = self._outcomes.dispatcher.plugins.kinds
         if outcome.deferred:
             request = replace(request, footprint=footprint | footprint_of(outcome, kinds))
             self._outcomes.apply_effects(outcome, caller, request)
@@ -446,7 +447,9 @@ class Calls:
     def _continue(self, work: _Then, error: ClientError | None) -> None:
         """Run a continuation's `then`, if it has one, and answer its question."""
         continuation = work.continuation
-        caller, question, then = continuation.caller, continuation.question, continuation.then
+        caller = continuation.caller
+        question = continuation.question
+        then = continuation.then
         result = work.result = as_received(work.result, caller)
         if question is not None and question.continuation and has_committed(result):
             # This is a step within another call, whose later failure must count as partial; see `_answer`.
@@ -454,10 +457,8 @@ class Calls:
         if caller.action:
             caller = replace(caller, depth=caller.depth + 1)  # after the call itself
         if then:
-            given, plugins = (
-                Result.of(result.value, error_of(result.error)),
-                self._outcomes.dispatcher.plugins,
-            )
+            given = Result.of(result.value, error_of(result.error))
+            plugins = self._outcomes.dispatcher.plugins
             invocation = stored_call(
                 plugins, policies.CALL, then, continuation.origin, caller, continuation.arguments, given
             )
@@ -497,7 +498,8 @@ class Calls:
 
     def keep(self, continuation: Continuation, result: Return, failure: Failure) -> None:
         """Store a failed continuation with its result."""
-        error, question = failure.error, continuation.question
+        error = failure.error
+        question = continuation.question
         failed = Parked(
             incident=error.incident,
             reason=error.reason,

@@ -212,7 +212,9 @@ class Executor:
 
     def _restart(self, invocation: Invocation, needed: MustBorrow, again: Again | None) -> Outcome | None:
         """Return the outcome that repeats a handler as a transaction, whose result then becomes its own."""
-        policy, me, result = invocation.policy, invocation.me, invocation.result
+        policy = invocation.policy
+        me = invocation.me
+        result = invocation.result
         # A handler without an object cannot be called, and one that has borrowed is a transaction already.
         if me is None or invocation.borrowed is not None:
             return None
@@ -295,7 +297,8 @@ class Executor:
     def postpone(self, borrow: Borrow, cause: Hashable, obstacle: int, partition: int) -> None:
         """Store a transaction that has no loans, and start it again once others with this cause succeed."""
         delay = Delay(borrow.called, borrow.ticket[0], obstacle)
-        work, is_awaited = self._as_work(borrow, partition), borrow.is_awaited
+        work = self._as_work(borrow, partition)
+        is_awaited = borrow.is_awaited
         self.postponed.add((cause, is_awaited), work, delay, is_awaited=is_awaited)
 
     def _hold(self, obstacle: Blocked) -> None:
@@ -397,9 +400,12 @@ class Executor:
 
     def _fail(self, invocation: Invocation, outcome: Outcome, again: Again) -> bool:
         """Carry out the verdict on a failed handler, and return whether its work is kept."""
-        name, error, call = invocation.method.name, Refusal.of(outcome.error), call_of(again)
+        name = invocation.method.name
+        error = Refusal.of(outcome.error)
+        call = call_of(again)
         assert error is not None
-        resumed, cause = self.retries.take_resumed(name), cause_of(outcome)
+        resumed = self.retries.take_resumed(name)
+        cause = cause_of(outcome)
         if resumed:
             count = 1 + resumed.failures
             is_new = resumed.failure.is_queued  # a queued call is resumed too, but for its first attempt
@@ -465,7 +471,9 @@ class Executor:
     def _failure(
         self, invocation: Invocation, again: Again, error: Refusal, count: int = 0, *, is_parked: bool = False
     ) -> Failure:
-        caller, me, call = invocation.caller, invocation.me, call_of(again)
+        caller = invocation.caller
+        me = invocation.me
+        call = call_of(again)
         return Failure(
             method=invocation.method.name,
             target=self.dispatcher.public_id(me) if me else 0,
@@ -496,7 +504,9 @@ class Executor:
 
     def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
         """Store work for its next attempt, unless it is new and the backlog has no room for it."""
-        user, method, memory = failure.user, failure.method, self.dispatcher.memory
+        user = failure.user
+        method = failure.method
+        memory = self.dispatcher.memory
         self._backlog.is_memory_short = memory is not None and not memory.has_room(self.dispatcher.store.size)
         owner = owner_of(work, failure)
         is_flood = is_new and user and method in self._backlog.full.get(owner, ())
@@ -523,7 +533,8 @@ class Executor:
         self, call: CallObject, reason: str, error: ClientError | None = None, *, kind: str = "call"
     ) -> None:
         """List work that ends without an entry in `retries`. It reports no incident."""
-        caller, last = call.caller, Refusal.of(error) or NOT_RUN
+        caller = call.caller
+        last = Refusal.of(error) or NOT_RUN
         last = replace(last, reason=_reason(last))
         failure = Failure(
             method=call.method,
@@ -585,7 +596,8 @@ class Executor:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Resume kept work until the time slice ends. Its three sources take turns."""
-        loans, turn = self.loans, self._turn
+        loans = self.loans
+        turn = self._turn
         loans.end_reservations()
         while self.next_due() <= turn.now and has_time_left():
             if loans.due - self.dispatcher.world_offset <= turn.now:

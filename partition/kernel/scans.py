@@ -27,7 +27,8 @@ class Scans:
 
     def start(self, name: str, scan: Scan) -> None:
         """Start a scan, in place of an unfinished one with the same name."""
-        self._running[name], visited = scan, 0
+        self._running[name] = scan
+        visited = 0
         while name in self._running and visited < IMMEDIATE_OBJECTS:
             visited += self._step(name)
 

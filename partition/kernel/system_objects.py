@@ -170,7 +170,8 @@ class SystemObjects:
 
         `record` may declare only some of the stored fields.
         """
-        decode, (all_oids, all_data) = msgspec.msgpack.Decoder(record).decode, self._store.scan(record.KIND)
+        decode = msgspec.msgpack.Decoder(record).decode
+        all_oids, all_data = self._store.scan(record.KIND)
         while oids := list(islice(all_oids, PROGRESS_OBJECTS)):
             self.on_progress()
             data = list(islice(all_data, PROGRESS_OBJECTS))

@@ -105,7 +105,8 @@ class TimerRuns:
             is_queued = self._order.holds(timer)
             if is_queued:
                 return
-        dispatcher, name = self.dispatcher, timer.method
+        dispatcher = self.dispatcher
+        name = timer.method
         invocation = stored_call(
             dispatcher.plugins, TIMER, name, timer.target, SYSTEM_CALLER, timer.arguments
         )

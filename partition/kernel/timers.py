@@ -135,7 +135,8 @@ class Timers:
 
     def load(self) -> None:
         """Load the due times from the group's objects."""
-        spans, now = self._due_times.by_partition(self._objects.on_progress), self._objects.turn.now
+        spans = self._due_times.by_partition(self._objects.on_progress)
+        now = self._objects.turn.now
         self._unread = {partition: span.first_due for partition, span in spans.items()}
         self._rebuild_queue()
         self._scans.start("timers", self._read_large_partitions())
@@ -150,7 +151,8 @@ class Timers:
         for partition in partitions:
             self._read_partition(partition)
             for oid in sorted(self._by_partition.get(partition, ())):
-                timer, now = self._get(oid), self._objects.turn.now
+                timer = self._get(oid)
+                now = self._objects.turn.now
                 if timer is not None and timer.in_period and set_after(timer.due, timer.every_s) > now:
                     self._put(replace(timer, due=timer.first_after(now)))
                 yield 1

@@ -53,7 +53,8 @@ class MapPages:
 
     def update(self, value: dict[Any, Any], keys: Set[Any] | None) -> set[int]:
         """Follow changes of these keys (None: of any); returns the pages that may have changed."""
-        positions, present = self._positions, dict.keys(value)
+        positions = self._positions
+        present = dict.keys(value)
         if keys is None:
             keys = positions.keys() | present
         changed = {positions[key] // PAGE_ENTRIES for key in keys if key in positions}
@@ -62,7 +63,8 @@ class MapPages:
             if key in positions:
                 self._remove(key)
         # A key that is new, or was removed and added again, is in the run of changed keys at the map's end.
-        tail, last = [], -1
+        tail = []
+        last = -1
         for key in reversed(present):
             if key not in keys and key in positions:
                 last = positions[key]
@@ -109,10 +111,14 @@ class PagedSnapshot:
         parts: dict[PartKey, bytes | None] = {}
         if live is not self._live:
             # After a failover or a plugin reload, fields may have been adapted, reset or removed.
-            self._live, self._maps, self._schema = live, {}, schema
-            parts, entries = dict.fromkeys(self.ids), dict.fromkeys(values)
+            self._live = live
+            self._maps = {}
+            self._schema = schema
+            parts = dict.fromkeys(self.ids)
+            entries = dict.fromkeys(values)
         for name, keys in entries.items():
-            value, pages = values[name], self._maps.get(name)
+            value = values[name]
+            pages = self._maps.get(name)
             if not isinstance(value, dict) or len(value) <= PAGE_ENTRIES:
                 parts[name, BASE] = self._pack(name, BASE, value)
                 if pages is not None:

@@ -155,19 +155,24 @@ class Transients:
             for partition in self._store.partitions(kind):
                 self.open(partition)
                 yield len(self._store.ids_in(kind, partition))
-        self._indexed, self._opened_for, self._scanned_for = None, {}, self._dispatcher.plugins.kinds
+        self._indexed = None
+        self._opened_for = {}
+        self._scanned_for = self._dispatcher.plugins.kinds
         self.is_converting = False
 
     def open(self, partition: int) -> None:
         """Convert a partition's snapshots for the current plugins, unless that has been done."""
-        store, kinds = self._store, self._dispatcher.plugins.kinds
+        store = self._store
+        kinds = self._dispatcher.plugins.kinds
         former = self._opened_for.get(partition, self._scanned_for)
         if former is kinds:
             return
         self._opened_for[partition] = kinds
-        outdated, current_shapes = [], set()
+        outdated = []
+        current_shapes = set()
         for snapshot in self._read(partition):
-            oid, image = snapshot.of, store.image(snapshot.of)
+            oid = snapshot.of
+            image = store.image(snapshot.of)
             if image is None:
                 continue
             shape = (image.kind, snapshot.schema, *snapshot.fields)
@@ -191,9 +196,11 @@ class Transients:
             self._convert_together(partition, sorted(outdated))
 
     def _convert_together(self, partition: int, oids: Iterable[int]) -> None:
-        turn, store = self._objects.turn, self._store
+        turn = self._objects.turn
+        store = self._store
+        writes = turn.writes
         # The handler that opens the partition may already have consumed a timer, which is its own change.
-        writes, of_handler = turn.writes, dict(store.previous_images or {})
+        of_handler = dict(store.previous_images or {})
         if store.previous_images:
             store.previous_images.clear()
         for oid in oids:
@@ -210,7 +217,8 @@ class Transients:
 
     def _convert_object(self, oid: int) -> None:
         store = self._store
-        conversion, image = store.take_converted(oid), store.image(oid)
+        conversion = store.take_converted(oid)
+        image = store.image(oid)
         if conversion is None or image is None:
             return
         if conversion.image is not None:
@@ -308,12 +316,15 @@ class Transients:
 
         Nearly every move in a busy world passes through this loop.
         """
-        store, turn, ids = self._store, self._objects.turn, self._unpaged
-        stored, room = (
-            store.snapshots_in(partition),
-            SNAPSHOT_ENTRY_BYTES - turn.size - IMAGE_BYTES * len(oids),
-        )
-        images, size, large, buffer = {}, 0, [], bytearray()
+        store = self._store
+        turn = self._objects.turn
+        ids = self._unpaged
+        stored = store.snapshots_in(partition)
+        room = SNAPSHOT_ENTRY_BYTES - turn.size - IMAGE_BYTES * len(oids)
+        images = {}
+        size = 0
+        large = []
+        buffer = bytearray()
         for oid, values, schema in store.values_to_save(oids):
             snapshot = ids.get(oid)
             if snapshot is None and store.has_default_transients(oid):
@@ -336,7 +347,8 @@ class Transients:
         return large
 
     def _save_large(self, oid: int, data: bytes) -> None:
-        snapshot, state = self._unpaged.get(oid), self._store.transients_of(oid)
+        snapshot = self._unpaged.get(oid)
+        state = self._store.transients_of(oid)
         assert state is not None
         if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES:
             self._delete_unpaged(oid)
@@ -357,7 +369,9 @@ class Transients:
 
     def _save_parts(self, oid: int, paged: PagedSnapshot, live: Object, values: dict[str, Any]) -> None:
         entries, self._store.unsaved_entries[oid] = self._store.unsaved_entries[oid], {}
-        changed, written, replaced = {}, 0, 0
+        changed = {}
+        written = 0
+        replaced = 0
         for key, data in paged.changes(live, values, entries, self._store.schema_of(live)).items():
             stored = self._stored_data(paged.ids.get(key))
             if data != stored:

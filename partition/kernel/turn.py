@@ -94,8 +94,10 @@ def without_volatile(batch: OutputBatch) -> OutputBatch | None:
     is_logged = [kind not in UNLOGGED_OUTPUTS for kind in batch.kinds]
     if not any(is_logged):
         return None
-    targets, kinds = list(compress(batch.targets, is_logged)), list(compress(batch.kinds, is_logged))
-    answers, bodies = list(compress(batch.answers, is_logged)), list(compress(batch.bodies, is_logged))
+    targets = list(compress(batch.targets, is_logged))
+    kinds = list(compress(batch.kinds, is_logged))
+    answers = list(compress(batch.answers, is_logged))
+    bodies = list(compress(batch.bodies, is_logged))
     return OutputBatch(batch.gateway, targets, kinds, answers, bodies)
 
 
@@ -288,8 +290,14 @@ class TurnBuilder(Struct):
             turn.replies, self.replies = self.replies, []
         if self._after_commit:
             turn.after_commit, self._after_commit = self._after_commit, []
-        self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}
+        self._images = {}
+        self._outputs = {}
+        self._outbox_messages = []
+        self._confirmations = {}
         if self.answers_query:
-            turn.answers_query, self.answers_query = True, False
-        self._reads, self.is_due, self.size = False, False, 0
+            turn.answers_query = True
+            self.answers_query = False
+        self._reads = False
+        self.is_due = False
+        self.size = 0
         return turn

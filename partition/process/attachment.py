@@ -43,7 +43,8 @@ class Attachment:
             raise ValueError(f"cannot continue after {after}: the state has only the entries up to {applied}")
         self._attempt += 1
         self._state = (era, applied, after)
-        self._gossip, self._began = gossip, now
+        self._gossip = gossip
+        self._began = now
         return self.current()
 
     def current(self) -> Attach:

@@ -84,7 +84,8 @@ class Checkpointer:
 
     def update(self, role: Role, take_snapshot: TakeSnapshot | None, now: float) -> None:
         """Call this about once a second. `take_snapshot` is None while no state of this era is loaded."""
-        self._now, self._log_head = now, role.head
+        self._now = now
+        self._log_head = role.head
         if self._is_busy:
             return
         stored = stored_checkpoints(self._node_dir, self._group) if self._may_have_files else []
@@ -105,7 +106,8 @@ class Checkpointer:
         if self._is_due(role):
             self._write_in_time(role, take_snapshot)
             return
-        self._write_at, self.error = inf, ""
+        self._write_at = inf
+        self.error = ""
         if role.attached:
             self._remove_unneeded(stored, has_current=newest is not None)
 
@@ -151,7 +153,8 @@ class Checkpointer:
     def _verify(self, checkpoint: Checkpoint) -> None:
         for _ in checkpoint.read():
             pass
-        self._intact, self.saved = self._verified, checkpoint
+        self._intact = self._verified
+        self.saved = checkpoint
 
     def _save(self, role: Role, op: int, images: Iterable[Image]) -> None:
         # A primary without a majority answers all requests for a snapshot together, once it can commit.
@@ -162,7 +165,8 @@ class Checkpointer:
             self._write_at = self._now  # the worker is still replaying the log
             return
         checkpoint = Checkpoint(self._node_dir, self._group, role.era, op)
-        self._may_have_files, self._is_outdated = True, False
+        self._may_have_files = True
+        self._is_outdated = False
         self._start(lambda: self._write(checkpoint, images, role))
 
     def _write(self, checkpoint: Checkpoint, images: Iterable[Image], role: Role) -> None:
@@ -173,10 +177,14 @@ class Checkpointer:
         try:
             checkpoint.write(statements(images))
         except OSError as error:
-            self.error, self._is_outdated = error.strerror or type(error).__name__, True
+            self.error = error.strerror or type(error).__name__
+            self._is_outdated = True
             raise
-        self._intact, self.saved, self.error = checkpoint.fingerprint(), checkpoint, ""
-        self._written_at, self._write_at = self._now, inf
+        self._intact = checkpoint.fingerprint()
+        self.saved = checkpoint
+        self.error = ""
+        self._written_at = self._now
+        self._write_at = inf
         remove_checkpoints(self._node_dir, self._group, keep=[checkpoint, *previous])
         log.info("checkpoint.written", op=checkpoint.op)
 

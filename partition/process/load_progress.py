@@ -23,12 +23,14 @@ class LoadProgress:
 
     def start(self) -> None:
         """A load begins."""
-        self._due, self._has_reported = self._clock() + INTERVAL_S, False
+        self._due = self._clock() + INTERVAL_S
+        self._has_reported = False
 
     def advance(self, objects: int) -> None:
         """This many objects have been read so far."""
         if self._clock() >= self._due:
-            self._due, self._has_reported = self._clock() + INTERVAL_S, True
+            self._due = self._clock() + INTERVAL_S
+            self._has_reported = True
             self._report(f"loading its group: {counted(objects, 'object')} read", LOADING)
 
     def finish(self) -> None:

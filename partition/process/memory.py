@@ -65,7 +65,8 @@ class ProcessMemory:
             self.admission = MemoryLimit(limit, self._measure, what)
 
     def _measure(self) -> int:
-        used, began = system.used_memory(), time.monotonic()
+        used = system.used_memory()
+        began = time.monotonic()
         if used < self._allowed // 2:
             self._free = self._trimmed = 0
         elif began >= self._check_at:
@@ -75,7 +76,8 @@ class ProcessMemory:
             self._trimmed = min(self._trimmed, free)
             if free > self._trimmed + TRIM_BYTES:
                 system.trim_heap()
-                used, self._trimmed = system.used_memory(), system.free_heap()
+                used = system.used_memory()
+                self._trimmed = system.free_heap()
             # Gaps that are smaller than a page stay resident.
             self._free = 0
             if self._trimmed:

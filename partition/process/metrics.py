@@ -9,9 +9,12 @@ from partition.process.promotion import ActivePrimary
 
 def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> list[Sample]:
     """Return the samples for the group, its log, its archive and the durations of its callbacks."""
-    primary, label = active.primary, (str(group),)
-    executed, queue = primary.group, primary.queue
-    loans, memory = executed.loans, executed.dispatcher.memory
+    primary = active.primary
+    label = (str(group),)
+    executed = primary.group
+    queue = primary.queue
+    loans = executed.loans
+    memory = executed.dispatcher.memory
     return [
         ("connserver_group_busy_ratio", label, active.workload.utilization.share),
         ("connserver_objects", label, len(executed.store)),

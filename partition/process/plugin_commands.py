@@ -245,7 +245,8 @@ class PluginCommands:
             await self._prepare_indexes(new.table.kinds, command)
             await check.scan.catch_up(plan, new.table, is_last=False)
             check.scan.conclude(plan, request.accepted)
-            check.preloaded, check.beside = new, self._versions.current.packages
+            check.preloaded = new
+            check.beside = self._versions.current.packages
         self._unload_timer = self._loop.call_later(PRELOAD_KEPT_S, self._unload)
         return plan
 
@@ -258,13 +259,15 @@ class PluginCommands:
             check = await self._checked(change)
             plan = check.plan
         if check and check.preloaded and check.beside == self._versions.current.packages:
-            new, self._imported = check.preloaded, plan.plugin_set.digests
+            new = check.preloaded
+            self._imported = plan.plugin_set.digests
         else:
             new = await self._import(plan)
         await self._prepare_indexes(new.table.kinds, command)
         if check is not None:
             await check.scan.catch_up(plan, new.table, is_last=True)
-        message, active = await command.finish(), self._active()
+        message = await command.finish()
+        active = self._active()
         if message is None or active is None:
             raise Retryable(NO_LONGER_PRIMARY)
         if check is not None and check.scan.values.store is not self._store():
@@ -326,7 +329,8 @@ class PluginCommands:
 
     async def _prepare_indexes(self, kinds: Kinds, command: PolledCommand) -> None:
         """Build a change's indexes. Those for searches stop before their memory would turn players away."""
-        memory, started = self._memory, self._loop.time()
+        memory = self._memory
+        started = self._loop.time()
         await self._read_indexes(kinds, memory)
         while self._store().read_search_indexes(INDEX_BATCH_OBJECTS, kinds):
             if memory is not None and _is_near_limit(memory):
@@ -350,7 +354,9 @@ class PluginCommands:
 
     async def _checked(self, change: PluginChange) -> _Check:
         """Check a change, unless the preceding check was of this very change."""
-        key, check, store = replace(change, revision=None), self._check, self._store()
+        key = replace(change, revision=None)
+        check = self._check
+        store = self._store()
         if check is not None and check.change == key and check.scan.values.store is store:
             revision = self._versions.current.plugin_set.revision
             if check.plan.before.revision == revision and change.revision in (None, revision):

@@ -116,7 +116,8 @@ class WorkerState:
 
     def protect(self, role: Role) -> None:
         """Keep the checkpoint up to date, and follow a replacement of the database."""
-        access, current = self._access, stored_replacement(self._config)
+        access = self._access
+        current = stored_replacement(self._config)
         database = (current.dsn or access.dsn, current.rank)
         if database != (access.dsn, access.rank):
             access.dsn, access.rank = database
@@ -243,7 +244,8 @@ class WorkerState:
     def _waiting(self, why: str, code: str) -> None:
         if why != self.problem:
             log.warning("worker.waiting", reason=why)
-        self.problem, self._is_awaiting_split = why, code == AwaitingSplit.code
+        self.problem = why
+        self._is_awaiting_split = code == AwaitingSplit.code
         self._on_waiting(why, code)
 
     def promoted(
@@ -256,7 +258,8 @@ class WorkerState:
         """Start writing to the archive, because this worker has become the primary."""
         assert self.archiver is not None
         self.problem = ""
-        self._take_snapshot, self._enter_round = take_snapshot, enter_round
+        self._take_snapshot = take_snapshot
+        self._enter_round = enter_round
         self._wake_archivers = wake_archivers
         self.archiver.promote(max(view, self._view))
 
@@ -267,7 +270,8 @@ class WorkerState:
         Should another worker become the primary, the archive fences this one off.
         """
         assert self.archiver is not None and self.backup is not None
-        self._take_snapshot, self._enter_round = None, lambda number: None
+        self._take_snapshot = None
+        self._enter_round = lambda number: None
         self._wake_archivers = lambda: None
         if not is_split:
             self.archiver.demote()
@@ -320,7 +324,8 @@ class WorkerState:
             self._task.cancel()
         if self.archiver is None:
             return
-        was_primary, self._take_snapshot = self._take_snapshot is not None, None
+        was_primary = self._take_snapshot is not None
+        self._take_snapshot = None
         if quickly:
             self.archiver.demote()
         status = await asyncio.to_thread(self.archiver.stop, 0.0 if quickly else within_s)

@@ -40,7 +40,8 @@ class Backup:
         self.store = store
         self.era = era
         self.applied = applied
-        self.after, self.archived = 0, applied
+        self.after = 0
+        self.archived = applied
         self.retained = RetainedOutputs()
         self.split_off = ImageSnapshot()
         """The objects that a split has moved to another group. They are kept until the archive has them."""
@@ -59,13 +60,15 @@ class Backup:
         """Drop the objects outside these partitions, after the group has been split."""
         split_off = self.store.keep(first, last)
         if split_off:
-            self.split_off, self._split_off_at = self.split_off + split_off, self.applied
+            self.split_off = self.split_off + split_off
+            self._split_off_at = self.applied
 
     def archived_upto(self, op: int) -> None:
         """Record that the archive and all gateways have everything through `op`."""
         self.archived = op
         if self.split_off and op >= self._split_off_at:
-            self._obsolete, self.split_off = self._obsolete + self.split_off, ImageSnapshot()
+            self._obsolete = self._obsolete + self.split_off
+            self.split_off = ImageSnapshot()
 
     def free_memory(self, count: int) -> bool:
         """Free about `count` objects that are idle or that a split has moved. Returns whether more remain."""

@@ -122,7 +122,9 @@ class CommitQueue:
     def _take_batch(self, limit: int, now: float) -> tuple[int, list[bytes]]:
         if self._sent == self.commit:
             self._progress_at = now  # the log had nothing to answer, so its silence was no stall
-        first, size, batch = self._sent + 1, 0, []
+        first = self._sent + 1
+        size = 0
+        batch = []
         while self._sent < self.head and size < limit:
             batch.append(self._payloads[self._sent - self.commit])
             size += len(batch[-1])

@@ -36,7 +36,8 @@ class EntryEncoder:
 
     def encode(self, entry: Entry) -> bytes:
         """The payload of the log's next entry."""
-        written, patches = self._written, []
+        written = self._written
+        patches = []
         for image in entry.images:
             if written and image.oid in written:
                 patch = make_patch(written.pop(image.oid), image)

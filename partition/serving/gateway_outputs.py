@@ -134,7 +134,8 @@ class GatewayOutputs:
     def tick(self, now: float) -> set[int]:
         """Returns the gateways that have failed: their stream has timed out, or was not opened in time."""
         lost = set(self._streams.tick(now))
-        connected, reading_s = self._streams.boots, now - self._streams.paused_s
+        connected = self._streams.boots
+        reading_s = now - self._streams.paused_s
         lost |= self._missing.overdue(self._retained.boots, connected, reading_s)
         if self._missing.must_check_sessions(reading_s):
             lost |= self._group.sessions.gateways - connected

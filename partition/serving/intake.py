@@ -153,11 +153,16 @@ class Intake:
 
         Without `are_new`, the rows come from the queue, which ends the slice itself.
         """
-        group, note, quarantine, queue = self._group, self._note, self._quarantine, self.queue
+        group = self._group
+        note = self._note
+        quarantine = self._quarantine
+        queue = self.queue
         check_quarantine = quarantine.any
         now = self.clock()
         group.set_time(now)
-        receive_input, stopwatch, just_sent = group.inputs.receive, self._stopwatch, group.outbox.just_sent
+        receive_input = group.inputs.receive
+        stopwatch = self._stopwatch
+        just_sent = group.outbox.just_sent
         began = ended = stopwatch()
         until = busy_at = inf
         may_wait = False
@@ -168,7 +173,9 @@ class Intake:
                 queue.connections or queue.windows.full or began >= busy_at or group.login_backlog
             )
         group.input_runs.defers = self._budgets.must_defer(began)
-        is_finished, after_inputs, have_inputs_run = True, False, False
+        is_finished = True
+        after_inputs = False
+        have_inputs_run = False
         just_sent.clear()
         note.enter(0, 0, 0)
         with note, self._deadline:
@@ -262,7 +269,8 @@ class Intake:
         self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None], arrived_at: float
     ) -> bool:
         now = self.clock()
-        until, self._outbox_interrupted_at = self._end_of_slice(self._outbox_interrupted_at), inf
+        until = self._end_of_slice(self._outbox_interrupted_at)
+        self._outbox_interrupted_at = inf
         with self._note, self._deadline:
             for number, body in rows:
                 quarantined = self._quarantined(source, number, body) if self._quarantine.any else None

@@ -93,7 +93,8 @@ class OutboxStream:
             return
         for start in range(0, len(outbox_messages), MAX_OUTBOX_BATCH):
             part = outbox_messages[start : start + MAX_OUTBOX_BATCH]
-            numbers, bodies = [number for number, _ in part], [body for _, body in part]
+            numbers = [number for number, _ in part]
+            bodies = [body for _, body in part]
             within = self._duplex.send(
                 lambda number, acked, numbers=numbers, bodies=bodies: OutboxBatch(  # type: ignore[misc]
                     self.route.grant,
@@ -153,7 +154,8 @@ class OutboxStream:
         elif isinstance(message, StreamOpened):
             if self._duplex is None:
                 self._duplex = Duplex(self.route.grant, self._channel.send, now)
-                self._has_cursor, self._groups = False, message.groups
+                self._has_cursor = False
+                self._groups = message.groups
         elif self._duplex is None:
             return
         elif isinstance(message, OutboxAck):

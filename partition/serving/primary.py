@@ -332,7 +332,8 @@ class Primary:
     def receive_own_outbox(self, items: list[tuple[int, bytes]]) -> None:
         """Execute committed outbox messages that this group has sent to itself."""
         own = self.group.group
-        numbers, bodies = [number for number, _ in items], [body for _, body in items]
+        numbers = [number for number, _ in items]
+        bodies = [body for _, body in items]
         outbox_messages = OutboxBatch(0, 0, 0, own, numbers, bodies)
         self.when_active(lambda: self._execute(self._intake.outbox_messages(outbox_messages, self._end_turn)))
 
@@ -390,13 +391,15 @@ class Primary:
             return
         op = self._gateways.not_needed_upto(min(self._archive.archived_op, self.queue.commit))
         if op > self._archived:
-            self._archived, self._archived_at = op, now
+            self._archived = op
+            self._archived_at = now
             self._log.archived(op)
 
     # --- committing and sending ---
 
     def _finish_turn(self) -> Turn:
-        turn, self._turn_began_at = self.group.end_turn(), self._loop.time()
+        turn = self.group.end_turn()
+        self._turn_began_at = self._loop.time()
         if turn.entry is not None or not self.draining:
             turn.entry = self._gateways.add_receipts(turn.entry, self._loop.time())
         return turn
@@ -590,7 +593,8 @@ class Primary:
     def retire(self, end_grant: Callable[[], object]) -> None:
         """Drain, and then call `end_grant`, unless a handoff or a split is about to end the grant anyway."""
         if not (self.draining or self._drain_requested):
-            self._is_retired, self._on_drained = True, end_grant
+            self._is_retired = True
+            self._on_drained = end_grant
             self.drain()
 
     @property
@@ -607,7 +611,8 @@ class Primary:
         self._splits.cancel()
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()
-        self.draining, self._drained = True, False
+        self.draining = True
+        self._drained = False
         self._flush.mark()
 
     def resume(self) -> None:

@@ -202,7 +202,8 @@ class RequestQueue:
                     return
                 continue
             *_, sender = heappop(self.ready)
-            binding, began = self._senders[sender].popleft(), now
+            binding = self._senders[sender].popleft()
+            began = now
             rows = self.connections[binding]
             while rows:
                 row, resent = rows.popleft()

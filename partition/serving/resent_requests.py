@@ -41,7 +41,8 @@ class ResentRequests:
         for index in range(first_new, len(batch.kinds)):
             if batch.kinds[index] == _REPLY:
                 self._replies[batch.targets[index][0], batch.answers[index]] = batch.bodies[index]
-        self._last_batch, self._last_length = batch, len(batch.kinds)
+        self._last_batch = batch
+        self._last_length = len(batch.kinds)
 
     def is_answered(self, row: RequestRow) -> bool:
         """Whether to drop a request. Ask just before it runs, because an earlier one can answer it."""

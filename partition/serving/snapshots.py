@@ -89,7 +89,10 @@ class SnapshotSender:
         transfer = self._transfers.get(identity)
         if transfer is None or transfer.number != number or transfer.ready:
             return None
-        transfer.op, transfer.era, transfer.archived, transfer.images = op, era, archived, iter(images)
+        transfer.op = op
+        transfer.era = era
+        transfer.archived = archived
+        transfer.images = iter(images)
         transfer.next_image = next(transfer.images, None)
         transfer.ready = True
         return self._next_part(transfer, 0)

@@ -163,7 +163,8 @@ class Client:
         """Join a world, and advance the clock to its first frame. Raises `ClientError` if it refuses."""
         if self._cluster.plugins.room_kind(name).name:
             raise ClientError("not_found", f"{name} is a room, not a world: use `join`, or check the name")
-        former, view = self._worlds.get(name), WorldView(self, name)
+        former = self._worlds.get(name)
+        view = WorldView(self, name)
         self._worlds[name] = view
         try:
             self.join(name, chunks=True, floors=True)
@@ -196,7 +197,8 @@ class Client:
         elif kind is OutputKind.BOUND:
             self.token = str(message["resume"])
         elif kind is OutputKind.CLOSE:
-            self.closed, self.connected = str(message["reason"]), False
+            self.closed = str(message["reason"])
+            self.connected = False
         else:
             self._receive_event(message)
 

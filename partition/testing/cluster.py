@@ -129,7 +129,8 @@ class Cluster:
         self._injected = InjectedIncidents()
         self._fixed: FixedOptions = {}
         self._declarations = b""
-        self._open_rooms, self._check_logins = open_rooms, check_logins
+        self._open_rooms = open_rooms
+        self._check_logins = check_logins
         self._level: int = KNOWN
         self._starts = 0
         """The number of workers started so far, which gives each a different random seed."""
@@ -231,7 +232,8 @@ class Cluster:
         """Log a user in on a new connection; returns the client and the reply."""
         connection = self.gateway.new_connection()
         client = self.gateway.clients[connection] = Client(self, user, roles, connection)
-        client.proof, client.address = dict(proof or {}), address
+        client.proof = dict(proof or {})
+        client.address = address
         client.build = read_build(client.proof.get("build"))
         if refuses_build(self.plugins.login):
             client.proof.pop("build", None)
@@ -350,7 +352,8 @@ class Cluster:
 
         Returns the stored fields that they do not show any more.
         """
-        former, running = self.deployed(), self.plugins
+        former = self.deployed()
+        running = self.plugins
         plugins = deployed.table if isinstance(deployed, Deployment) else deployed
         self._await_rewrites(plugins)
         is_rollback = isinstance(deployed, Deployment) and deployed.is_rollback
@@ -359,22 +362,23 @@ class Cluster:
         )
         self._deploy(deployed)
         try:
-            verdict = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
-            for text in verdict.warnings:
+            scanned = update.conclude(delete_data=delete_data, allow_harm=allow_harm)
+            for text in scanned.warnings:
                 warnings.warn(text, stacklevel=3)
-            for text in (*update.notes, *verdict.client_breaks):
+            for text in (*update.notes, *scanned.client_breaks):
                 warn_only(text)
         except (PluginLoadError, Warning):
             self._deploy(former)
             raise
-        self._fixed, self._declarations = remember_options(self._fixed, running), verdict.declarations
+        self._fixed = remember_options(self._fixed, running)
+        self._declarations = scanned.declarations
         self._fixed = remember_detached_worlds(self._fixed, running, plugins)
         packages = self._deployment.packages if self._deployment else ()
         self.environment.packages = dict.fromkeys(self.environment.packages, packages)
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return verdict.invisible
+        return scanned.invisible
 
     def _await_rewrites(self, new: PluginTable) -> None:
         """As `plugin reload` does, let a rollback finish before one of its schema numbers is used again."""
@@ -456,7 +460,8 @@ class Cluster:
                 start()
             crash = self.crash
             if crash is not None and crash.at(step):
-                self.crash, self.crashed = None, step
+                self.crash = None
+                self.crashed = step
                 if crash.gateway:
                     self._crash(number, [])
                     self._crash_gateway()
@@ -632,10 +637,13 @@ class Cluster:
         """Return to a checkpoint, with new workers; transient fields have the values that they had."""
         self._deploy(checkpoint.plugins)
         self._lose_globals()
-        self.now, self._starts, self._secrets = checkpoint.now, checkpoint.starts, checkpoint.secrets
+        self.now = checkpoint.now
+        self._starts = checkpoint.starts
+        self._secrets = checkpoint.secrets
         for fake, attributes in zip(self.environment.fakes, deepcopy(checkpoint.fakes), strict=True):
             fake.__dict__ = attributes
-        self.gateway.boot, self.gateway.last_connection = checkpoint.gateway, checkpoint.connections
+        self.gateway.boot = checkpoint.gateway
+        self.gateway.last_connection = checkpoint.connections
         del self.steps[checkpoint.steps :]
         self.crash = self.crashed = None
         self.background.pending.clear()
@@ -652,7 +660,8 @@ class Cluster:
         for client, state in checkpoint.clients:
             client._restore(state)
             if session := self.groups[client.group].sessions.at(self.gateway.boot, client.connection):
-                session.address, session.has_address = client.address, True
+                session.address = client.address
+                session.has_address = True
             self.gateway.clients[client.connection] = client
         if self.plugins.worlds:
             for group in self.groups:

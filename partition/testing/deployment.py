@@ -36,12 +36,10 @@ class Deployment:
     ) -> None:
         self.is_rollback = is_rollback
         self._rolled_back: list[Plugin] = []
-        if replaced is not None:
-            self._rolled_back = (
-                replaced._plugins
-                if is_rollback
-                else [*filter(replaced.table.uses_migrations_of, replaced._rolled_back)]
-            )
+        if replaced is not None and is_rollback:
+            self._rolled_back = replaced._plugins
+        elif replaced is not None:  # the versions of an earlier rollback stay while their migrations are used
+            self._rolled_back = [*filter(replaced.table.uses_migrations_of, replaced._rolled_back)]
         self._newer: list[Plugin] = replaced._migration_sources() if replaced else []
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}

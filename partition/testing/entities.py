@@ -53,7 +53,8 @@ def spawn(
     kinds = {entity.kind.name: entity for entity in plugins.entities.values()}
     if name not in kinds:
         raise ValueError(f"{name!r} is not a kind of entity; the plugins have: {', '.join(kinds) or 'none'}")
-    kind, spawned = kinds[name], list[int]()
+    kind = kinds[name]
+    spawned = list[int]()
     world = plugins.worlds[kind.cls.DECLARATION.world.name]
     where = checked_place(world.declared, map_name or next(iter(world.declared.named_maps)), instance)
 
@@ -93,7 +94,8 @@ def use_tile(
     cluster: Cluster, world_name: str, map_name: str, instance: str, use: Callable[[TileMap], T]
 ) -> T:
     """Run a function that reads or sets one tile, as a handler in the group that stores the tile."""
-    worlds, results = cluster.plugins.worlds, list[T]()
+    worlds = cluster.plugins.worlds
+    results = list[T]()
     if not world_name and len(worlds) == 1:
         (world_name,) = worlds
     world = worlds.get(world_name)
@@ -134,7 +136,8 @@ def _run_in_world(
 
 def _run(cluster: Cluster, oid: int, invocation: Invocation) -> None:
     """Run a handler of the test. Time stands still while it fetches the tiles that it reads."""
-    group, missing = cluster.groups[cluster.group_of(oid)], set[int]()
+    group = cluster.groups[cluster.group_of(oid)]
+    missing = set[int]()
     group.set_time(cluster.now)
 
     def attempt() -> Outcome:

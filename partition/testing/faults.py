@@ -32,7 +32,8 @@ class HandlerFaults:
             )
         self.random = Random(f"faults {seed}")
         self.injected: list[str] = []
-        self._timeouts, self._errors = timeouts, errors
+        self._timeouts = timeouts
+        self._errors = errors
         self._only: dict[str | SourceLine, Handler] | None = None
         """The handlers that can fail, or None for all."""
         if isinstance(only, str) or callable(only):

@@ -245,7 +245,8 @@ def _is_stateless(value: object) -> bool:
 
 def _is_plain(root: object) -> bool:
     """Whether a library's object is only data. Restoring one with a lock or a socket would corrupt it."""
-    pending, seen = [root], set()
+    pending = [root]
+    seen = set()
     while pending:
         value = pending.pop()
         cls = type(value)

@@ -65,7 +65,8 @@ class HttpClients:
         call = pending.call
         if reply.get("other_name") and (login := call.identity()):
             call = replace(call, login=login.under_next_name().fields())
-        pending.call, pending.group = call, int(str(reply["elsewhere"]))
+        pending.call = call
+        pending.group = int(str(reply["elsewhere"]))
         pending.sequence += 1
         self._send(connection, pending)
 
@@ -79,5 +80,6 @@ class HttpClients:
         """Send all requests again, through another gateway."""
         previous, self._pending = self._pending, {}
         for pending in previous.values():
-            pending.group, pending.sequence = 0, 1
+            pending.group = 0
+            pending.sequence = 1
             self._send(self._cluster.gateway.new_connection(), pending)

@@ -60,7 +60,8 @@ class Network:
     def send(self, stream: Stream, now: float, deliver: Callable[[], None]) -> None:
         """Queue a message, whose arrival calls `deliver`."""
         if now != self._sent_at:
-            self._sent_at, self._deliveries = now, 0
+            self._sent_at = now
+            self._deliveries = 0
         rank = self.random.random()
         # Most messages are quick, so that a chain of several can overtake a slow one.
         message = _InFlight(now + self.delay_s * rank**3, rank, deliver)

@@ -31,7 +31,8 @@ class _Action:
         self.is_done = False
         self.stream = Stream(None, None, self)
         self._is_paused = self._is_cancelled = False
-        self._resumed, self._stopped = Semaphore(0), Semaphore(0)
+        self._resumed = Semaphore(0)
+        self._stopped = Semaphore(0)
         self._thread = Thread(target=self._run, args=(function, errors), name="together", daemon=True)
 
     def _run(self, function: Callable[[], object], errors: list[BaseException]) -> None:
@@ -82,7 +83,8 @@ class Overlap:
 
     def run(self, functions: Sequence[Callable[[], object]]) -> list[Any]:
         """Run all functions to their end, and return their results or raise the first exception."""
-        cluster, errors = self._cluster, list[BaseException]()
+        cluster = self._cluster
+        errors = list[BaseException]()
         actions = [_Action(function, errors) for function in functions]
         self._waiting = dict.fromkeys(actions, (lambda: True, inf))
         cluster.overlap = self

@@ -55,7 +55,8 @@ def name_in_world(cls: type) -> str:
 class _Loader(SourceFileLoader):
     def __init__(self, name: str, path: Path, folder: Path) -> None:
         super().__init__(name, str(path))
-        self._folder, self._plugin_name = folder, read_manifest(folder).name
+        self._folder = folder
+        self._plugin_name = read_manifest(folder).name
         parts = path.resolve().relative_to(folder).with_suffix("").parts
         self.name_in_world = ".".join([hooks.PREFIX + self._plugin_name, *parts]).removesuffix(".__init__")
 

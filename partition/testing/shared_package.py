@@ -119,7 +119,8 @@ class SharedPackage(PluginPackage):
 
     def take_over(self, previous: SharedPackage, names: list[str]) -> None:
         """Start with these modules of an earlier import."""
-        self.held, self.aliases = set(previous.held), dict(previous.aliases)
+        self.held = set(previous.held)
+        self.aliases = dict(previous.aliases)
         for name in previous.held.intersection(previous._unpatched).difference(names):
             for key, value in previous._unpatched[name].items():
                 if not isinstance(value, count) and getattr(previous.modules[name], key, None) is not value:
@@ -132,7 +133,8 @@ class SharedPackage(PluginPackage):
         self.journal.own_modules |= previous.journal.own_modules
         for name in names:
             module = self.modules[name] = previous.modules[name]
-            self._inputs[name], self._unpatched[name] = previous._inputs[name], previous._unpatched[name]
+            self._inputs[name] = previous._inputs[name]
+            self._unpatched[name] = previous._unpatched[name]
             if isinstance(loader := getattr(module, "__loader__", None), PackageLoader):
                 loader.package = self
                 for child, value in list(vars(module).items()):

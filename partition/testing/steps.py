@@ -67,7 +67,8 @@ class Causes:
     def take(self) -> tuple[str, ...]:
         """The causes of a commit; clears them for the next one."""
         causes = self.callbacks or self.others or ["confirmed"]
-        self.callbacks, self.others = [], []
+        self.callbacks = []
+        self.others = []
         return tuple(dict.fromkeys(causes))
 
 
@@ -114,7 +115,8 @@ class RecordingDispatcher(Dispatcher):
         self, causes: Causes, environment: PluginEnvironment, group: int, *positional: Any, **named: Any
     ) -> None:
         self._causes = causes
-        self._plugin_environment, self._group_number = environment, group
+        self._plugin_environment = environment
+        self._group_number = group
         super().__init__(*positional, **named)
 
     def attempt(self, invocation: Invocation, now: float) -> Outcome:

@@ -51,12 +51,9 @@ class Update:
         self.notes: list[str] = []
         """What the scan reports besides harm, after `conclude`."""
         self._groups = groups
-        self._scan = Scan(
-            old.with_history(Declarations.unpack(remembered)) if remembered else old,
-            new,
-            counts,
-            is_rollback=is_rollback,
-        )
+        if remembered:
+            old = old.with_history(Declarations.unpack(remembered))
+        self._scan = Scan(old, new, counts, is_rollback=is_rollback)
         outline = outline_of(new, chain.from_iterable(data.entities for data in stored))
         self._impacts = [
             impact
@@ -77,12 +74,15 @@ class Update:
             group.run_inputs()
             values.close()
             self._scan.test(values.remaining())
-        result, stores = self._scan.result(), [group.store for group in self._groups]
+        result = self._scan.result()
+        stores = [group.store for group in self._groups]
         impacts = totals([*self._impacts, *(with_names(each, stores) for each in result.impacts)])
-        if not delete_data and (deleted := deletions([*impacts, *result.dropped])):
-            raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
         harms = [str(each) for each in impacts if each.harms]
-        harms += [f"{each.text}." for each in result.resets if not (each.is_removed or delete_data)]
+        if not delete_data:
+            deleted = deletions([*impacts, *result.dropped])
+            if deleted:
+                raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
+            harms += [f"{each.text}." for each in result.resets if not each.is_removed]
         if harms and not allow_harm:
             if self._is_rollback:
                 harms.append(ROLLBACK_ADVICE)

@@ -353,7 +353,8 @@ class TestWorld:
                 world.advance(2)
             assert reply()["status"] == 0
         """
-        existing, held = range(len(self._cluster.groups)), self._cluster.network.held
+        existing = range(len(self._cluster.groups))
+        held = self._cluster.network.held
         for group in groups:
             if group not in existing:
                 raise ValueError(

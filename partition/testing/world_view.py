@@ -105,7 +105,8 @@ class WorldView:
 
     def entities(self, kind: str = "") -> list[dict[str, Any]]:
         """Return the other entities in view, or those of one kind, nearest first."""
-        me, state = self.me, self._state
+        me = self.me
+        state = self._state
         others = [e for e in state.entities.values() if e.id != state.avatar and kind in ("", e.kind)]
         return sorted(
             map(self._describe, others), key=lambda e: (e["x"] - me["x"]) ** 2 + (e["y"] - me["y"]) ** 2

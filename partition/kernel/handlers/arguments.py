@@ -204,7 +204,8 @@ class Signature(Struct, frozen=True):
         self, positional: Sequence[Any], keywords: Mapping[str, Any]
     ) -> tuple[list[Any], dict[str, Any]]:
         """Give bound arguments their classes; ClientError `bad_argument` if a constructor refuses one."""
-        values, named = list(positional), dict(keywords)
+        values = list(positional)
+        named = dict(keywords)
         position = len(values)  # from the end, because a room's `member` comes first
         for parameter in reversed(self.parameters):
             try:

@@ -74,13 +74,14 @@ class Batch(Struct, gc=False):
         times: Mapping[str, Histogram],
     ) -> Any:
         """Run the steps, and return the value of the last one. `context` is prepared for the first."""
-        steps, effects, has_stored_changes = (
-            self.steps,
-            context.effects,
-            context.transaction.has_stored_changes,
-        )
-        index, final, checked = self.first, self.end - 1, 0
-        step, head = steps[index], (room, context)
+        steps = self.steps
+        effects = context.effects
+        has_stored_changes = context.transaction.has_stored_changes
+        index = self.first
+        final = self.end - 1
+        checked = 0
+        step = steps[index]
+        head = (room, context)
         self.raised = True
         while True:
             context.input_time = step.render_time
@@ -108,7 +109,9 @@ class Batch(Struct, gc=False):
                 if any(type(effect) is not SetView for effect in effects[checked:]):
                     break
                 checked = len(effects)
-            previous, step, now = step.method, steps[index + 1], clock()
+            previous = step.method
+            step = steps[index + 1]
+            now = clock()
             elapsed_s = now - context.started
             if now > self.until or elapsed_s > self.expensive_s:
                 break

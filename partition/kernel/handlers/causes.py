@@ -111,8 +111,10 @@ class Causes:
         """Remove and return this turn's causes. If they exceed `max_bytes`, the history gets a gap
         instead.
         """
-        causes, size = self._causes, self.size
-        self._causes, self.size = [], 0
+        causes = self._causes
+        size = self.size
+        self._causes = []
+        self.size = 0
         return causes if size <= max_bytes else []
 
     def _differences(self, previous_images: dict[int, Image | None]) -> tuple[list[Image], list[Patch]]:

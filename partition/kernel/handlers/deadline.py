@@ -167,7 +167,8 @@ class Deadline:
         if self._armed:
             interval_s = self._interval_s = min(self.limit_s / ALARMS_PER_LIMIT, HEARTBEAT_S)
             if (now := time.monotonic()) - self._cpu_read_at > MAX_KERNEL_TICK_S:  # saves most system calls
-                self._cpu_s, self._cpu_read_at = sampled_thread_time(), now
+                self._cpu_s = sampled_thread_time()
+                self._cpu_read_at = now
             set_alarm(interval_s, interval_s)
 
     def __exit__(self, *_: object) -> None:
@@ -176,7 +177,9 @@ class Deadline:
 
     def charge(self, started: float, now: float) -> float:
         """Charge this alarm to the callback that has run since `started`, and return its total in seconds."""
-        usage, total_s, used_s = ThreadUsage.read(), 0.0, self._interval_s
+        usage = ThreadUsage.read()
+        total_s = 0.0
+        used_s = self._interval_s
         if self._charged is not None and self._charged[0] == started:
             _, total_s, earlier = self._charged
             used_s = usage.used_since(earlier, self._interval_s, was_idle=self._was_idle)

@@ -177,7 +177,10 @@ class BaseDispatcher(ABC):
     def attempt(self, invocation: Invocation, now: float) -> Outcome:
         """Run a handler, or a batch of them, in one transaction."""
         assert self._context is None, "callbacks run one at a time"
-        policy, method, me, caller = invocation.policy, invocation.method, invocation.me, invocation.caller
+        policy = invocation.policy
+        method = invocation.method
+        me = invocation.me
+        caller = invocation.caller
         if me is not None:
             invocation.partition = me >> 48
         if (snapshots := self.store.snapshots) is not None and snapshots.is_converting:
@@ -239,7 +242,9 @@ class BaseDispatcher(ABC):
 
     def _admit(self, invocation: Invocation) -> Outcome | None:
         """Convert the arguments, or return why the handler cannot begin."""
-        policy, method, me = invocation.policy, invocation.method, invocation.me
+        policy = invocation.policy
+        method = invocation.method
+        me = invocation.me
         if invocation.error is not None:
             return Outcome(error=invocation.error, failed=True)
         if (arguments := invocation.arguments) is not None:
@@ -272,8 +277,12 @@ class BaseDispatcher(ABC):
         return Outcome(error=ObjectLent(me))
 
     def _run(self, invocation: Invocation, context: HandlerContext) -> Outcome:
-        method, me, plugins = invocation.method, invocation.me, self.plugins
-        positional, keywords, interceptor = invocation.positional, invocation.keywords, plugins.interceptor
+        method = invocation.method
+        me = invocation.me
+        plugins = self.plugins
+        positional = invocation.positional
+        keywords = invocation.keywords
+        interceptor = plugins.interceptor
         targets: tuple[Object, ...] = ()
         if me is not None:
             transaction = context.transaction
@@ -312,12 +321,10 @@ class BaseDispatcher(ABC):
         self, invocation: Invocation, context: HandlerContext, value: Any, targets: Iterable[Object]
     ) -> Outcome:
         """Check and apply what a handler has done that has returned `value`."""
-        transaction, caller, effects, policy = (
-            context.transaction,
-            context.caller,
-            context.effects,
-            invocation.policy,
-        )
+        transaction = context.transaction
+        caller = context.caller
+        effects = context.effects
+        policy = invocation.policy
         if context.participant is not None:
             context.participant.write()
         if self.store.lent:

@@ -88,7 +88,8 @@ def _traceback(method: Method, error: BaseException) -> list[str]:
     """Format the traceback. If it has no frame of the method, as after invalid changes, add its
     declaration.
     """
-    lines, source = traceback.format_exception(error, chain=True), method.source
+    lines = traceback.format_exception(error, chain=True)
+    source = method.source
     if all(frame.f_code.co_filename != source.file for frame, _ in traceback.walk_tb(error.__traceback__)):
         code = linecache.getline(source.file, source.line).strip()
         frame = f'  File "{source.file}", line {source.line}, in {method.name}\n    {code}\n'

@@ -41,7 +41,8 @@ class ThreadUsage(NamedTuple):
 
         `was_idle` describes the interval before that alarm.
         """
-        wall_s, cpu_s = self.wall_s - earlier.wall_s, self.cpu_s - earlier.cpu_s
+        wall_s = self.wall_s - earlier.wall_s
+        cpu_s = self.cpu_s - earlier.cpu_s
         max_s = LATE_INTERVALS * interval_s
         has_shared_gil = self.process_cpu_s - earlier.process_cpu_s - cpu_s >= COMPUTING_S
         was_preempted = self.preempted != earlier.preempted

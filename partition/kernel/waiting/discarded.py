@@ -63,7 +63,8 @@ class DiscardedWork:
         users = self._by_method.setdefault(failure.method, {})
         omitted = self._displace(users) if len(users) >= DISCARDED_PER_METHOD else 0
         shown = format_arguments(self._dispatcher.plugins, failure.method, arguments)
-        oid, now = self._objects.allocate(self._partition), self._objects.turn.now
+        oid = self._objects.allocate(self._partition)
+        now = self._objects.turn.now
         record = Discarded(
             kind=kind, failure=failure, reason=reason, at=now, shown_arguments=shown, omitted=omitted
         )

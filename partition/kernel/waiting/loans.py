@@ -73,7 +73,8 @@ class Lock(Struct):
 
     def next_borrower(self) -> int:
         """Remove and return the waiter whose turn it is."""
-        user, loan = next(iter(self.borrowers)), self.loan
+        user = next(iter(self.borrowers))
+        loan = self.loan
         if loan is not None and loan.user != loan.owner and loan.owner in self.borrowers:
             user = loan.owner  # another user had the last turn
         queue = self.borrowers.pop(user)
@@ -134,8 +135,11 @@ class Loans:
         lock = self.locks.get(body)
         if lock is None:
             lock = self.locks[body] = Lock()
-        lock.loan, lock.record, lock.since = loan, record, self._turn.world_time
-        self.bodies[loan.oid], self._lent[body] = body, False
+        lock.loan = loan
+        lock.record = record
+        lock.since = self._turn.world_time
+        self.bodies[loan.oid] = body
+        self._lent[body] = False
         self.returned.pop(body, None)
         return lock
 
@@ -176,7 +180,10 @@ class Loans:
         self._reserved.pop(body, None)
         loan = self.loan_of(body)
         waiting = replace(lock)  # a copy that keeps the waiters
-        lock.operations, lock.retries, lock.holders, lock.borrowers = deque(), {}, deque(), {}
+        lock.operations = deque()
+        lock.retries = {}
+        lock.holders = deque()
+        lock.borrowers = {}
         if loan is not None:
             self.end(body)
         else:
@@ -212,7 +219,8 @@ class Loans:
     def _enqueue(self, body: int, record: int, operation: Operation) -> None:
         lock = self.locks.setdefault(body, Lock())
         if operation.is_request:
-            lock.has_requests, self.due = True, min(self.due, lock.since + STALLED_LOAN_S)
+            lock.has_requests = True
+            self.due = min(self.due, lock.since + STALLED_LOAN_S)
         if not isinstance(operation, Borrow):
             lock.operations.append(record)
             self._awaited = body
@@ -241,7 +249,8 @@ class Loans:
         due = inf
         for body, lock in self.locks.items():
             if lock.has_requests and self.is_stalled(body):
-                lock.operations, lock.holders = self._evict(lock.operations), self._evict(lock.holders)
+                lock.operations = self._evict(lock.operations)
+                lock.holders = self._evict(lock.holders)
                 remaining = {user: self._evict(queue) for user, queue in lock.borrowers.items()}
                 lock.borrowers = {user: queue for user, queue in remaining.items() if queue}
                 lock.has_requests = False
@@ -268,7 +277,8 @@ class Loans:
 
     def _resume_at(self, body: int, guard: CrashGuard) -> None:
         lock = self.locks[body]
-        has_deferred, self._awaited = self._lent.pop(body, False), 0
+        has_deferred = self._lent.pop(body, False)
+        self._awaited = 0
         if lock.operations:
             self._resume(lock.operations.popleft(), body, guard)
         elif lock.retries:

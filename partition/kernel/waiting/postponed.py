@@ -65,7 +65,8 @@ class Postponed:
         queue.items[work.key] = work, delay
         if self._is_probing:
             queue.items.move_to_end(work.key, last=False)  # it keeps its place
-        queue.window, queue.is_awaited = 1, queue.is_awaited or is_awaited
+        queue.window = 1
+        queue.is_awaited = queue.is_awaited or is_awaited
         self._probe_at = min(self._probe_at, self._turn.world_time + PROBE_S)
         self.due = min(self.due, self._probe_at)
 

@@ -168,7 +168,9 @@ class Retries:
 
         It runs in the order of its failures, except that calls swap places to keep their own order.
         """
-        self._delayed, self._ready, self._paused_until = [], {}, {}
+        self._delayed = []
+        self._ready = {}
+        self._paused_until = {}
         self.order.failed_at.clear()
         entries = self.entries.values()
         calls = iter(sorted((each for each in entries if each.failure.position), key=position_of))
@@ -248,5 +250,6 @@ class Retries:
         """Yield the parked work with higher IDs than `above`, in order."""
         parked = (entry.work.key for entry in self.entries.values() if entry.failure.is_parked)
         for oid in sorted(oid for oid in parked if oid > above):
-            work, failure = self.entries[oid].work, self.entries[oid].failure
+            work = self.entries[oid].work
+            failure = self.entries[oid].failure
             yield work.describe(failure.describe(oid, work.KIND))

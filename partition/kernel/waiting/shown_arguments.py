@@ -21,7 +21,8 @@ MAX_ITEMS: Final = MAX_CHARS // 2
 
 def format_arguments(plugins: MethodTable, name: str, arguments: Mapping[str, Any]) -> str:
     """Return the arguments of the method with this name, such as `gold=7, note=(hidden)`."""
-    hidden, method = {field for _, field in plugins.kinds.sensitive_fields()}, plugins.called(name)
+    hidden = {field for _, field in plugins.kinds.sensitive_fields()}
+    method = plugins.called(name)
     types = {each.name: each.declared for each in method.signature.parameters} if method else {}
     shown = {}
     for key, value in arguments.items():

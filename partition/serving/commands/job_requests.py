@@ -34,7 +34,9 @@ def list_jobs(request: ListJobs, group: Group, now: float) -> JobPage:
 def cancel_jobs(request: CancelJobs, group: Group, now: float) -> JobsCancelled:
     """Cancel jobs until the time slice ends."""
     stopwatch = group.scheduler.ticks.clock
-    until, examined, cancelled = stopwatch() + CANCEL_SLICE_S, 0, 0
+    until = stopwatch() + CANCEL_SLICE_S
+    examined = 0
+    cancelled = 0
     for oid in [parse_oid(text) for text in request.oids]:
         with group.event(now):
             cancelled += group.jobs.cancel(oid)

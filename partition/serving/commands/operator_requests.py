@@ -101,7 +101,8 @@ def _get_object(request: objects.GetObject, group: Group, now: float) -> objects
 
 
 def _get_transients(request: objects.GetTransients, group: Group, now: float) -> objects.TransientFields:
-    oid, kinds = parse_oid(request.oid), group.plugins.kinds
+    oid = parse_oid(request.oid)
+    kinds = group.plugins.kinds
     with suppress(PluginLoadError):  # `GetObject` shows what is stored of an unreadable object
         group.store.live(oid)  # an idle object has them only in its snapshot
     if (state := group.store.transients_of(oid)) is None:
@@ -153,7 +154,8 @@ def _run_internal(
     fields = dict(request.fields)
     if request.name:
         fields[NAME_ARGUMENT] = request.name
-    caller, me = operator(request.operator), parse_oid(request.oid)
+    caller = operator(request.operator)
+    me = parse_oid(request.oid)
     outcome = group.executor.execute_now(
         stored_call(group.plugins, policies.COMMAND, request.method, me, caller, fields)
     )
@@ -350,7 +352,9 @@ def _list_erasures(request: players.ListErasures, group: Group, now: float) -> p
 
 
 def _list_sessions(request: players.ListSessions, group: Group, now: float) -> players.SessionPage:
-    above, search, limit = _cursor(request.after), request.search.lower(), request.limit or ADMIN_ROWS
+    above = _cursor(request.after)
+    search = request.search.lower()
+    limit = request.limit or ADMIN_ROWS
     matches = (
         session for session in group.sessions.all() if session.oid > above and search in session.name.lower()
     )

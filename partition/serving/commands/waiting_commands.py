@@ -40,7 +40,10 @@ class StartsTransaction(Exception):
     def __init__(
         self, origin: int, caller: Caller, outcome: Outcome, encode: Callable[[Value], object]
     ) -> None:
-        self.origin, self.caller, self.outcome, self.encode = origin, caller, outcome, encode
+        self.origin = origin
+        self.caller = caller
+        self.outcome = outcome
+        self.encode = encode
 
     def start(self, group: Group, on_result: Callable[[Result, Return], None]) -> None:
         """Apply the outcome, and have `on_result` called when the transaction ends."""
@@ -64,7 +67,8 @@ class WaitingCommand:
         """Try to execute the command."""
         if self.is_answered:
             return
-        group, self._lent = self._group, 0
+        group = self._group
+        self._lent = 0
         try:
             self._answer(AdminReply(self._number, self._execute(), ""))
         except ObjectLent as lent:
