@@ -240,7 +240,7 @@ AVATAR_LEAVE: Final = _exception(
 BEST_EFFORT: Final = _exception(
     STORED,
     "",
-    "The retry of a failed room hook includes its fallback, and release 0.5.0 cannot store either.",
+    "The retry of a failed room hook includes its fallback.",
     when_blocked=WhenBlocked.SKIP,
     on_failure=OnFailure.DROP,
 )

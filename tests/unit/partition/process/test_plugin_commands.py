@@ -17,7 +17,7 @@ from connserver.cluster.admin_api.plugins import (
     CheckPluginChange,
     PreloadPluginChange,
 )
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
@@ -252,16 +252,6 @@ def test_an_index_that_exceeds_the_memory_limit_is_refused(
     )
     assert "indexes do not fit into the worker's 256 MiB" in reply.error
     assert not primary.reload(f"{FIRST_VERSION}    # other code").error
-
-
-@pytest.mark.slow
-def test_jobs_in_processes_need_a_finished_upgrade(tmp_path: Path) -> None:
-    primary = Primary(tmp_path)
-    code = f"{FIRST_VERSION}    @plugin.background(process=True)\n    def think(): ...\n"
-    primary.group.set_level(FeatureLevel.CLUSTER_TIME)
-    assert "hockey.think runs in a process" in primary.reload(code).error
-    primary.group.set_level(FeatureLevel.RETRIES)
-    assert primary.reload(code).error == ""
 
 
 @pytest.mark.parametrize(("used_mb", "is_built"), [(100, True), (250, False)])
