@@ -31,7 +31,7 @@ GENERATOR = runpy.run_path(str(ROOT / "scripts" / "generate" / "api-reference"))
 TYPE_ALIASES = ("connserver.model", "connserver.plugin.context")
 """Modules from which the reference documents only type aliases, which need no example."""
 ENTRIES = {
-    (section.module, definition.name): [definition, *GENERATOR["members_of"](definition, page).values()]
+    (section.module, definition.name): [definition, *GENERATOR["members_of"](definition).values()]
     for page in GENERATOR["PAGES"]
     for section in page.sections
     if section.module not in TYPE_ALIASES
