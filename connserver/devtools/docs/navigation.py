@@ -1,10 +1,11 @@
-"""Reads the sidebar from the table in the Documentation section of README.md.
+"""Reads the sidebar from the table in the manual's index.
 
 Each row is a group: the first cell is its title, and the second cell contains its links in order.
 """
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -14,7 +15,7 @@ from markdown_it.tree import SyntaxTreeNode
 
 from connserver.devtools.docs.markdown import Page, plain_text
 
-SECTION: Final = "Documentation"
+INDEX_PAGE: Final = "docs/README.md"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,18 +32,15 @@ class Group:
     entries: list[Entry]
 
 
-def read_navigation(home: Page) -> list[Group]:
-    """Return the groups. The links of `home` must already have been rewritten to point into the site."""
-    groups = [Group(_text_of(row.children[0]), list(_entries_in(row))) for row in _rows_in_section(home)]
+def read_navigation(index: Page) -> list[Group]:
+    """Return the groups. The links of `index` must already have been rewritten to point into the site."""
+    groups = [Group(_text_of(row.children[0]), list(_entries_in(row))) for row in _rows_of(index)]
     return [group for group in groups if group.entries]
 
 
-def _rows_in_section(home: Page) -> Iterator[SyntaxTreeNode]:
-    in_section = False
-    for block in SyntaxTreeNode(home.tokens).children:
-        if block.type == "heading" and block.tag == "h2":
-            in_section = _text_of(block) == SECTION
-        elif block.type == "table" and in_section:
+def _rows_of(index: Page) -> Iterator[SyntaxTreeNode]:
+    for block in SyntaxTreeNode(index.tokens).children:
+        if block.type == "table":
             for body in block.children[1:]:
                 yield from body.children
 
@@ -50,7 +48,8 @@ def _rows_in_section(home: Page) -> Iterator[SyntaxTreeNode]:
 def _entries_in(row: SyntaxTreeNode) -> Iterator[Entry]:
     for node in row.children[-1].walk():
         if node.type == "link" and not (url := urlsplit(str(node.attrs["href"]))).scheme and url.path:
-            yield Entry(plain_text(node.to_tokens()), unquote(url.path))
+            location = posixpath.join(posixpath.dirname(INDEX_PAGE), unquote(url.path))
+            yield Entry(plain_text(node.to_tokens()), posixpath.normpath(location))
 
 
 def _text_of(block: SyntaxTreeNode) -> str:

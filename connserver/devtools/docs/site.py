@@ -17,9 +17,9 @@ from connserver.devtools.docs.highlighting import highlight_file
 from connserver.devtools.docs.layout import Layout
 from connserver.devtools.docs.links import LinkResolver, source_url
 from connserver.devtools.docs.markdown import Page
-from connserver.devtools.docs.navigation import read_navigation
+from connserver.devtools.docs.navigation import INDEX_PAGE, read_navigation
 from connserver.devtools.docs.search_index import INDEX_URL, SEARCH_CONTENT, SEARCH_URL, render_index
-from connserver.devtools.docs.sources import HOME_PAGE, Sources, page_url
+from connserver.devtools.docs.sources import Sources, page_url
 
 RENDERER: Final = Path(__file__).parent
 
@@ -43,7 +43,8 @@ class Site:
             pending = sorted(self._links.pages - self._pages.keys())
         for path in sorted(self._links.images | self._links.source_files):
             self._inputs[path] = sources.read(path)
-        self._navigation = read_navigation(self._pages[HOME_PAGE])
+        index = self._pages.get(INDEX_PAGE)
+        self._navigation = read_navigation(index) if index else []
 
     def fingerprint(self) -> str:
         """Return a hash of everything that the output depends on: the inputs and the renderer."""

@@ -22,7 +22,17 @@ from connserver.devtools.docs.sources import find_sources
 from connserver.errors import ClusterError
 
 ROOT = Path(__file__).parents[4]
-GROUPS = ["Get started", "Build a game", "Clients", "Operate", "Reference", "Internals"]
+GROUPS = [
+    "Get started",
+    "Gameplay",
+    "Worlds",
+    "Players",
+    "Development",
+    "Clients",
+    "Operate",
+    "Reference",
+    "Internals",
+]
 FILES = {"index.html": b"home", "docs/page.html": b"page"}
 FINGERPRINT = "0123456789abcdef"
 HIGHLIGHTING = re.compile(r'<span class="[\w -]*">|</span>')
@@ -85,7 +95,7 @@ def test_the_sidebar_lists_every_guide_in_groups(manual: dict[str, bytes]) -> No
     assert re.findall(r"<h2>(.+?)</h2>", sidebar.decode()) == GROUPS
     sources = [*ROOT.glob("docs/*.md"), *ROOT.glob("clients/*/README.md")]
     expected = {path.relative_to(ROOT).with_suffix(".html").as_posix() for path in sources}
-    assert expected - set(Html(sidebar).links) == set()
+    assert expected - set(Html(sidebar).links) == {"docs/README.html"}, "only the index itself is missing"
 
 
 @pytest.mark.slow
