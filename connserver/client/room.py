@@ -124,9 +124,8 @@ class Room(Shares[S]):
         """Send player input to a method declared with `fast=True`, and return the input's number.
 
         There is no reply, and the input is never resent: while the client is reconnecting, or after the
-        membership has ended, it is dropped and the number is 0. Send the current state of the controls
-        repeatedly, and use `call` for anything that must not be lost. If the server rejects an input, the
-        client logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
+        membership has ended, it is dropped and the number is 0. If the server rejects an input, the client
+        logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
         """
         return self._send_input(self, method, fields)
 

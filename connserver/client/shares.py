@@ -75,17 +75,8 @@ class Shares(Generic[S]):
     ) -> dict[str, Any]:
         """Return the entries of a shared field, interpolated for rendering at the current time.
 
-        Numbers are interpolated linearly between server snapshots, slightly behind the server. Entries appear
-        and disappear on the same timeline. Tracking starts with the first call for a field.
-
-        `angles` maps the names of angular values to the size of a full turn, as in `{"heading": 360}`. Angles
-        are interpolated along the shorter arc and normalised to the range from 0 to a full turn.
-
-        `fields` names the other properties of an entry to interpolate. By default, whole numbers beside a
-        position (`x`, `y` or `z`), such as hit points, are left alone.
-
-        An entry that moves further than `snap` in one update has teleported, and is not drawn along the way.
-        By default, teleports are guessed from the entry's speed.
+        Tracking starts with the first call for a field. [Interpolation](../realtime.md#interpolation)
+        explains the options.
         """
         entries, now = cast(Message, self.shared).get(field), local_time()
         render_time = self._timeline.read(now)

@@ -93,14 +93,14 @@ class Client(Shares[S]):
       `unavailable` or `timeout` before raising the error.
     * `in_flight`: the maximum number of concurrent calls, at most 64. Further calls are queued.
     * `events`: the capacity of the queue of unread events, for each room and for the user.
-    * `silence_s`: how long a connection can be silent before the client drops it. The default is 4.5 s while
-      a reply is pending; otherwise it is 9 s after the last event, and grows the longer the client is idle.
+    * `silence_s`: how long a connection can be silent before the client drops it. The default is
+      [adaptive](clients.md#detecting-dead-connections).
     * `tls`: the TLS context for encrypted addresses.
     * `on_state`: called when the state becomes `READY`, `WAITING` (reconnecting; calls are queued) or `OVER`.
     * `build`: the version of your client as a whole number, which plugins read as `ctx.build`.
     * `on_turned_away`: called with a `TurnedAway` each time that the game's gate turns the client away.
     * `on_waiting`: if set, the client waits in line while the game is full or busy. It is called with each
-      new place, counted from 1, or with 0 while the place is unknown.
+      new [place](clients.md#waiting-in-line).
 
     The attribute `turned_away` has the gate's latest refusal until the client is let in or waits in line.
     On a client, `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
@@ -215,8 +215,6 @@ class Client(Shares[S]):
         `timeout_s` defaults to 5 s per address, with a minimum of 10 s. Raises `Unreachable` if no gateway
         accepts the client in time, and `ClientError` if the login is rejected. Exceptions from the `token`
         function propagate.
-
-        The timeout is suspended in the waiting line. To leave the line, call `close` or cancel this call.
         """
         if self._ready is not None:
             raise RuntimeError("a client can be opened only once; create another one")
@@ -316,9 +314,8 @@ class Client(Shares[S]):
         The method runs exactly once, even if connections drop or processes crash in the meantime. Use
         `asyncio.timeout` to limit the wait.
 
-        Raises `Refused` if a plugin rejects the call (see its `code`), `ClientError` for other errors (see
-        `error`, `reason`, `retry_after_ms` and `incident`), and `SessionOver` if the session ends (see
-        `may_have_run`).
+        Raises `Refused` if a plugin rejects the call, `ClientError` for other errors, and `SessionOver` if
+        the session ends.
         """
         return await self._call(method, fields)
 
@@ -427,8 +424,8 @@ class Client(Shares[S]):
     def room(self, name: str) -> Room[Any]:
         """Return a room that the client is already in, for example because a plugin added the user to it.
 
-        It is fine to call this before the user has been added. If the user is still not a member after 5 s, a
-        warning is logged; after ten minutes, `Room.events` raises `ClientError` with the error `not_found`.
+        You can call this [before the user is added](clients.md#server-assigned-rooms). A warning is logged if
+        that takes over 5 s.
         """
         name = composed(name)
         is_new = name not in self._session.rooms

@@ -35,9 +35,6 @@ class SyncClient(SyncShares):
     the same between two updates, and all callbacks run inside `update`. Otherwise, every read returns the
     latest state, and `on_state`, `on_turned_away` and `on_waiting` run in the client's thread.
 
-    With `on_waiting`, a blocking call has no time limit while the client waits in line. To leave the line,
-    call `close` from that callback or from another thread.
-
     `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
 
@@ -59,10 +56,9 @@ class SyncClient(SyncShares):
     def call(self, method: str, /, **fields: Value) -> Message:
         """Call a method and return the fields of its result.
 
-        The method runs exactly once, even if connections drop or processes crash in the meantime. Raises the
-        same exceptions as `Client.call`, `Unreachable` if no gateway is available, and `TimeoutError` if no
-        reply arrives in time. After a timeout, the method may have run or may still run. While the game's
-        gate turns the client away, as during maintenance, it raises `Refused` at once.
+        Raises the same exceptions as `Client.call`, `Unreachable` if no gateway is available, and
+        `TimeoutError` if no reply arrives in time. After a timeout, the method may have run or may still run.
+        While the game's gate turns the client away, as during maintenance, it raises `Refused` at once.
         """
         return self._bridge.wait(method, partial(self._call, method, fields))
 

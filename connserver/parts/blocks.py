@@ -45,11 +45,8 @@ class Blocks(Part):
     are not notified.
 
     A block ends a friendship of `Presence`, and prevents a new one. For contacts of your own, check the guard
-    topic `"contact"` on the recipient, as in the example. It raises `Refused` with the code `blocked`,
-    which reveals the block to the sender unless you catch it. Pass the part to `Ranked` as `blocks` to keep
-    the two players out of each other's matches.
-
-    A block outlasts the blocked player's erasure for a year, and applies again if the login name returns.
+    topic `"contact"` on the recipient, as in the example. It raises `Refused` with the code `blocked`, which
+    reveals the block to the sender unless you catch it.
 
     The stored kinds are `NAME-blocked`, `NAME-mentions` and `NAME-eraser`.
     """

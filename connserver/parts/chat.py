@@ -97,9 +97,7 @@ class Chat(Moderation):
     `chat.say` (`room`, `text`) and the methods of `Moderation`, such as `chat.report`. Moderators can also
     call `chat.remove` (`room`, `line`).
 
-    Teams and parties can use private channels such as `chat-private:red`, to which only the plugin can add
-    users: `ctx.room("chat-private:red").join(user)`. That adds the user's current sessions, so repeat it in
-    `@plugin.on_join` for a lasting membership.
+    Only the plugin can add users to a [private channel](../chat.md#team-channels).
 
     * `channels`: the names of additional public channels.
     * `lines`: the number of messages to keep per channel, at most 200.

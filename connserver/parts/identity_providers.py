@@ -53,8 +53,6 @@ class IdentityProvider:
       those of your web page and your apps.
     * `jwks`: the URL of the provider's signing keys.
 
-    The provider's `/.well-known/openid-configuration` document lists both the issuer and the JWKS URL.
-
     Example:
 
         google = IdentityProvider(

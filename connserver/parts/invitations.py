@@ -75,9 +75,7 @@ class Invitations(Part):
 
     * `friends.open` (`password`, plus the fields that the room's `on_join` accepts, such as `mode`): creates
       a room, and also returns its code as `invitation`.
-    * `friends.enter` (`invitation`, `password`): looks up a room by its code. Refused with `no_room`, with
-      `password` if the room requires one and none was given, with `wrong`, or with `wait` after several wrong
-      passwords.
+    * `friends.enter` (`invitation`, `password`): looks up a room by its code.
 
     Case, spaces and dashes in a code are ignored. Matchmaking, searches and `RoomList` omit these rooms, and
     they [admit a client](rooms.md#invitations) after `enter` or `ctx.room().invite`. Guessing is

@@ -68,15 +68,11 @@ class Leaderboard(Part):
         def catch(ctx: Context, me: Object) -> None:
             best.submit(ctx, ctx.user_name, ctx.random.randint(1, 500))  # never a number from the client
 
-    Clients call `best.top` (`count`, `after`) and `best.around` (`count` rows on each side of the caller).
-    Both return `rows`, a list of `{place, name, score}`; `around` returns no rows if the caller is not on the
-    board. If `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
+    New games use `Ranking`. Clients call `best.top` and `best.around` as on a `Ranking`, but get only `rows`.
+    `around` returns none if the caller is not on the board.
 
     * `places`: the size of the board, at most 3,000.
     * `lowest`: whether lower scores rank higher. To change it, `clear` the board first.
-
-    A row under a login name follows that user: it shows their new profile, is part of their export, and is
-    removed when they are deleted.
 
     The stored kinds are `NAME-board`, `NAME-door` and `NAME-stamp`.
     """
@@ -117,8 +113,7 @@ class Leaderboard(Part):
     ) -> None:
         """Submit a score. Only each player's best score is kept.
 
-        * `player`: a name of up to 256 characters, such as `member.name` or the name of a team.
-        * `profile`: the display name and picture, such as `member.profile`.
+        The arguments are as in `Ranking.submit`.
 
         If the names and picture of an entry average more than 64 characters, a board of 3,000 places holds
         fewer entries.

@@ -53,7 +53,7 @@ class Profiles(Part):
     who views it.
 
     Names that contain one of the `blocked_words` (see `WordFilter`) are refused, or masked if they come from
-    a token. Muted players cannot change their name. Override `check` to add rules of your own.
+    a token. Override `check` to add rules of your own.
 
     With `searchable=True`, clients call `profile.search` with a `prefix` of a display name and optionally
     `after`. It returns a `Page` whose items have `user` (the login name), `name` and `picture`.

@@ -49,8 +49,7 @@ class Relay(Part):
         plugin = Plugin("game", "1.0")
         Relay(plugin, "relay", players=4)
 
-    The game uses a [`ConnServerPeer`](../godot-multiplayer.md) in place of its `ENetMultiplayerPeer`. One
-    player hosts each match and is its authority: the server neither reads nor stores the packets.
+    The game uses a [`ConnServerPeer`](../godot-multiplayer.md) in place of its `ENetMultiplayerPeer`.
 
     `players` is the size of a match including its host, from 2 to 32. The stored kinds are `NAME`, which is
     a room, and `NAME-code`.

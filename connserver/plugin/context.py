@@ -33,8 +33,8 @@ FactType: TypeAlias = Literal["payment", "refund", "ban", "mute", "access"]
 Callback = Callable[..., Any] | str
 """Identifies an internal method.
 
-Either a function declared with `@plugin.internal`, a method of a room such as `self.ring`, or the full name
-as a string: `"plugin.function"` or `"plugin.room.method"`.
+Either a function declared with `@plugin.internal`, a method of a kind such as `self.ring`, or the full name
+as a string: `"plugin.function"` or `"plugin.kind.method"`.
 """
 
 
@@ -138,7 +138,7 @@ class Context(ABC):
     def build(self) -> int:
         """The [build number](gate.md#builds) that the calling client has sent, or 0.
 
-        It is also 0 in inputs, and in the hooks of rooms and avatars. A modified client can send any number.
+        It is also 0 in inputs, and in the hooks of rooms and avatars.
         """
 
     @property
@@ -277,8 +277,7 @@ class Context(ABC):
         The field must belong to the current room and be declared with `shared({}, fast=True, rewind_s=…)`.
         `at` defaults to `render_time`, and is clamped to the last `rewind_s` seconds. Numbers are
         interpolated between the published states as by the clients' `smooth`, with the same `fields`,
-        `angles` and `snap`. A teleport is not interpolated: that is a move of more than `snap` in one update,
-        or by default one that is far beyond the entry's speed.
+        `angles` and `snap`. A teleport is not interpolated.
 
         Entries that have been deleted since are left out, so every key is also in the field itself. Entries
         that were created since are left out too, even under a key that was in use before, but indexing the
@@ -310,11 +309,7 @@ class Context(ABC):
 
     @abstractmethod
     def erase_user(self, user: Object) -> None:
-        """Erase a user for good, after this handler succeeds. See [Privacy](../privacy.md).
-
-        The user's sessions end, the user object is deleted, the `@plugin.on_delete` handlers run, and the
-        user's data is removed from room histories and from the change history. A crash only delays this.
-        """
+        """Erase a user for good, after this handler succeeds. See [Privacy](../privacy.md)."""
 
     def record(self, type: FactType, key: str, callback: Callback, /, **arguments: Any) -> None:
         """Note in the [ledger](ledger.md) what this handler has done to `me`, so that it outlasts a restore.
@@ -353,9 +348,7 @@ class Context(ABC):
         The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
         calling handler.
 
-        Calls from one object to another [keep their order](handlers.md#the-order-of-calls), even if one is
-        retried. Later calls overtake one that is parked, and can overtake one that borrows, or whose
-        method keeps timing out.
+        Calls from one object to another [normally keep their order](handlers.md#the-order-of-calls).
 
         The called method is a separate transaction, whose refusal does not roll this handler back. To move
         something of value, let that method borrow the other side and make both changes:
@@ -367,9 +360,10 @@ class Context(ABC):
         Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
         no `then`, of the called method. Both can return a `Reply` in turn; see [Calls](calls.md).
 
-        If the target does not exist, the call fails with `not_found`, which is an incident unless something
-        awaits the result. With `missing_ok=True`, it succeeds without a value instead. That does not cover
-        borrowed objects. If the method itself fails while nothing awaits it, it is [parked](handlers.md).
+        If the target does not exist, the call fails with `not_found`, and is listed as discarded unless
+        something awaits the result. With `missing_ok=True`, it succeeds without a value instead. That does
+        not cover borrowed objects. If the method itself fails while nothing awaits it, it is
+        [parked](handlers.md).
 
         An argument wrapped in `sensitive(…)` reaches only the methods that declare it, and is not stored
         while the call waits. If `then` declares one, it waits in memory, and the rules of `ctx.background`
@@ -384,11 +378,10 @@ class Context(ABC):
         """Call an internal method once on every object of a kind, across all partitions.
 
         The job runs in the background, can take a long time, and survives process failures. Objects created
-        while it runs may be missed. A run that fails is [parked](handlers.md#failures-in-ctxeach), and the
-        job goes on, unless very many have failed.
+        while it runs may be missed. A run that fails is [parked](handlers.md#failures-in-ctxeach).
 
         `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`. The latter
-        includes refusals. `then` does not wait for parked runs.
+        includes refusals.
         """
 
     def _find_failed_calls(
@@ -434,22 +427,17 @@ class Context(ABC):
 
     @abstractmethod
     def timer(self, name: str, on: Target | None = None) -> Timer:
-        """Return the named timer of the object `on` (default: `me`), which must be in this partition.
-
-        Timers survive failovers.
-        """
+        """Return the named timer of the object `on` (default: `me`), which must be in this partition."""
 
     @abstractmethod
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
         """Run a `@plugin.background` function in another thread or process, where it may block.
 
-        `then` is an internal method that runs on `me` when the function finishes. It receives the `Result` as
-        `result`, plus any of the `arguments` that it declares as parameters. If the worker crashes, the work
-        is lost and `then` does not run.
+        `then` and the `Reply` work as in `ctx.call`. If the worker crashes, the work is lost and `then` does
+        not run.
 
-        Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
-        no `then`, of the function. Such a method should have no other effects, because it runs again if the
-        worker crashes before the client receives the reply.
+        A method that returns the `Reply` should have no other effects, because it runs again if the worker
+        crashes before the client receives the reply.
 
         If the function is declared with `durable=True`, the job commits with this handler, which may also
         change objects. The function then runs at least once, and `then` exactly once, even on an entity. Each
@@ -531,11 +519,8 @@ class Objects(ABC):
     ) -> list[K]:
         """Return the objects of a kind in this partition, ordered by a field and then by ID.
 
-        * `where`: conditions that must all hold, such as `{"item": "axe", "price <=": 100}`. A field's name
-          alone tests equality; add `<`, `<=`, `>` or `>=` for a range, or `starts` for a prefix in any case.
-          There are also `!=`, `in` for one of several values, and `has` for an item of a collection.
-          A nested field is written as `"card.design"`, the words of a string as `"title.words"`, and the size
-          of a collection as `"members.count"`.
+        * `where`: [conditions](queries.md#conditions) that must all hold, such as
+          `{"item": "axe", "price <=": 100}`.
         * `order_by`: a field, such as `"price"`, or `"-price"` for descending order.
         * `limit`: the maximum number of objects.
         * `after`: for the next page, the last object's value and ID: `(last.price, last.ref)`.
@@ -736,8 +721,8 @@ class Bot(ABC):
 class Timer(ABC):
     """A persistent timer attached to an object, returned by `ctx.timer()`.
 
-    Timers survive failovers, and one whose handler fails is [retried or parked](handlers.md). An object has
-    at most one timer with a given name. Deleting the object cancels its timers. They run
+    A timer whose handler fails is [retried or parked](handlers.md). An object has at most one timer with a
+    given name. Deleting the object cancels its timers. They run
     [in the order of their times](handlers.md#the-order-of-timers), and before the object's later requests.
 
     Example:
@@ -767,8 +752,7 @@ class Timer(ABC):
     ) -> None:
         """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
-        This replaces any previous schedule of the timer. In a room, the callback can be one of the room's own
-        methods: `ctx.timer("bell").set(self.ring, after_s=3)`. Durations can be a `timedelta`, and `at` a
+        This replaces any previous schedule of the timer. Durations can be a `timedelta`, and `at` a
         `datetime` with a time zone.
 
         With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from

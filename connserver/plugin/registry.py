@@ -137,9 +137,7 @@ class Plugin:
     ) -> Callable[[C], C]:
         """Register a subclass of `Object` as a kind (a type of persistent object).
 
-        Fields, like method arguments, can have these types: `str`, `int` (within ±(2^53-1)), `float`, `bool`,
-        `bytes`, `None`, `Ref`, enums, dataclasses, dates, lists, dicts, sets, unions [and more](types.md).
-        A dict key can be any string of up to 256 characters, such as a user name.
+        Fields and arguments take the same [types](types.md), including enums, dataclasses and containers.
 
         * `user`: user objects have this kind. If no kind says so, it is the one with which client methods
           annotate `me`.
@@ -152,11 +150,8 @@ class Plugin:
           [Unique values](objects.md#unique-values).
         * `search`: the fields by which `ctx.objects.search` finds objects in the whole cluster, such as
           `["price", "card.design"]`. A tuple of fields adds a [compound index](queries.md#cost-of-a-search).
-        * `undo`: how `cs-cluster undo` treats objects of this kind. `"reverse"` reverses their changes.
-          `"skip"` leaves them as they are and reverses the rest of the action. With `"protect"`, an action
-          that changed one stays whole unless the operator asks otherwise.
-        * `fixed`: options that give the stored fields their meaning, such as `{"lowest": True}`. A plugin
-          that changes one is rejected while objects of this kind exist.
+        * `undo`: `"reverse"`, `"skip"` or `"protect"`; see [Undo](undo.md#protected-and-skipped-kinds).
+        * `fixed`: [options that stored objects depend on](updates.md#options-that-stored-objects-depend-on).
         * `reuse_names`: with False, the [name of a deleted object](objects.md#deleted-names) cannot be used
           again, so old references never reach a new object. Use it for guilds.
         """
@@ -259,11 +254,10 @@ class Plugin:
         * `live=True`: for time-critical rooms with little traffic, such as a quiz. Clients in the room detect
           a dead connection after three seconds.
         * `send_hz`: how many times a second clients receive changes to fast fields and volatile values, from
-          1 to 60. Updates are evenly spaced if the tick rate is a multiple of it.
+          1 to 60.
         * `open=False`: clients cannot join on their own; the plugin adds users with
           `ctx.room("team:red").join(user)`.
-        * `create=False`: clients cannot create a room by joining its name. This keeps players out of an empty
-          `"match:k3f9"` after that match has ended, and a mistyped name is refused with `closed`.
+        * `create=False`: clients cannot create a room by joining its name. They are refused with `closed`.
         * `schema`, `index`, `unique`, `search` and `undo`: as in `@plugin.kind`.
 
         Room kinds can inherit from a common base class or from each other, including their `@method` and
@@ -307,8 +301,7 @@ class Plugin:
     ) -> Callable[[F], F]:
         """Declare a method that clients call by sending a message whose `msg` is `name`, such as `chat.say`.
 
-        * `roles`: if not empty, the client needs at least one of these roles. A client has the roles from its
-          login plus those that an operator granted with `cs-cluster user role`.
+        * `roles`: if not empty, the client needs at least one of these roles.
         * `rate_hz`: a rate limit in calls per second per user, with bursts of up to `rate_hz / 4` calls.
           All sessions and HTTP requests of a user share it. With 0, only the connection's rate limit applies.
         * `guard`: a topic whose guards (`@plugin.guard`) run before the method. With `"speech"`, muted
@@ -483,25 +476,14 @@ class Plugin:
         """Declare how stored values change with this version; see [Updating a live game](../updates.md).
 
         For a dataclass, a `TypedDict`, an enum or a handler's arguments, name what is `renamed`, `dropped` or
-        `converted`: `plugin.migrate(Card, renamed={"xp": "experience"}, converted={"design": (str, int)})`.
-        The second function converts a value back. That applies to objects, timers, jobs and calls, and in a
-        rollback. Keep the call in all later versions.
+        `converted`; see [Types and arguments](updates.md#types-and-arguments). Keep the call in all later
+        versions.
 
         For a kind, `migrate` decorates a function that converts stored fields from schema `to - 1` to `to`.
-        Objects are migrated lazily, when they are read. The function receives a dict of all stored fields,
-        including any that the kind no longer declares, and everything it returns is kept. With `down=True` it
-        converts from `to + 1` back to `to`, which is needed to roll the plugin back. Transient and fast
-        fields are in the dict by name (`fields["pucks"]`), but not in loops over it, and keep their values
-        unless the function changes or pops them.
+        With `down=True`, it converts from `to + 1` back to `to`, for a rollback. Migrations with `renamed`,
+        `dropped` or `converted` need no such function; see [Kinds](updates.md#kinds).
 
-        `renamed`, `dropped` and `converted` need no such function, and also migrate back. Call `migrate` as a
-        statement: `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. Use a path
-        for nested fields: `"merchants.*.wins"` is the key `wins` of every `TypedDict` in the list or dict
-        `merchants`.
-
-        To rename kinds, or methods that pending timers, calls and jobs refer to, omit `kind` and `to`:
-        `plugin.migrate(kinds={"crop": "plant"}, methods={"plant.grow": "plant.ripen", "pay": "pay_out"})`.
-        Keep that call in all later versions. See [Renames](updates.md#renames).
+        `kinds` and `methods` declare [renames](updates.md#renames), as `{OLD: NEW}`.
         """
         source = caller()
         if kinds is not None or methods is not None:
@@ -566,8 +548,8 @@ class Plugin:
         Return `Login(roles=[…])` to accept the login. If the handler returns None or raises `Refused(code)`,
         the client receives `unauthorized`. Only one attached plugin can have a login handler.
 
-        To ask a web service, return the `Reply` of `ctx.background`. The background function, or its `then`,
-        decides in the handler's place; see [Logins that wait](identity.md#logins-that-wait).
+        To ask a web service, return the `Reply` of `ctx.background`. See
+        [Logins that wait](identity.md#logins-that-wait).
         """
         self.logins.append(self._hook(function))
         return function
@@ -577,11 +559,10 @@ class Plugin:
 
         The signature is `def open_hours(ctx: Context, user: str)`. The handler runs at every login, in the
         user's partition, where the user object may not exist yet. If it raises `Refused(code, reason)`, the
-        client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set. Returning
-        False also refuses the login, as in every [access check](plugins.md#access-checks).
+        client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set.
 
-        `ctx.roles` and `ctx.build` are those of the login. Existing sessions are not affected; end them with
-        `ctx.kick`, or use `Plugin.gate`.
+        `ctx.roles` and `ctx.build` are those of the login. This hook is meant for parts. Games use
+        `Plugin.gate`, which also covers existing sessions.
         """
         self.admissions.append(self._hook(function))
         return function
@@ -590,9 +571,8 @@ class Plugin:
         """Declare a handler that can refuse any client's logins, resumes, joins and calls.
 
         The signature is `def gate(ctx: Context)`, optionally with `method: str`. It decides from `ctx.roles`,
-        `ctx.build` and the game's state, raises `Refused`, and must not change or send anything. Connected
-        clients that could no longer log in are disconnected. Operators' commands and payments always pass.
-        The code `maintenance` pauses matches, and `draining` lets them finish. See [The gate](gate.md).
+        `ctx.build` and the game's state, raises `Refused`, and must not change or send anything. See
+        [The gate](gate.md).
         """
         self.gates.append(self._hook(function))
         return function
@@ -668,8 +648,6 @@ class Plugin:
         * `"speech"`: the user is about to publish text. The built-in method `room.send` checks it.
         * `"expiry"`: `Accounts` is about to delete an inactive guest, or to leave a new one behind unasked.
         * `"ranked"`: the user is about to search for a match of `Ranked`.
-
-        Returning False also vetoes, as in every [access check](plugins.md#access-checks).
         """
 
         def declare(function: F) -> F:
@@ -742,19 +720,13 @@ class Plugin:
           `Authorization: Bearer …` header.
 
         `key(request)` returns an idempotency key for requests that may be delivered more than once, such as a
-        payment ID. The handler runs once per key, route and object, also after a restore. Duplicates get
-        the stored response. Without `key`, an `Idempotency-Key` header has the same effect for one day. A
-        failure is never stored: a retry runs again, and skips the steps that an earlier attempt committed.
-
-        The same key on another route or object is a new request, which has two consequences:
-
-        * When you move a route, set `key_scope` to its original path (`"/pay"`), or method and path
-          (`"POST /pay"`), and leave it set. Routes with the same scope share their keys.
-        * A key does not stop several players from presenting the same receipt. Use `Purchases` for that.
+        payment ID. The handler runs once per key, route and object, also after a restore. Duplicates get the
+        stored response. Routes with the same `key_scope` share their keys; see
+        [Idempotency](http.md#idempotency).
 
         `on` and `key` return a string or a number. They are called before the handler, also for duplicates,
         so verify the signature there (`HttpRequest.verify_hmac`). They have no access to `ctx`, and can raise
-        `Refused`. If the request lacks a field that they read, the response is 400.
+        `Refused`.
 
         A returned string or `bytes` value becomes the response body; any other value is sent as JSON. Return
         an `HttpResponse` to set the status and headers. Returning the `Reply` from `ctx.call` or
@@ -818,8 +790,7 @@ class Plugin:
         same `queue` and `threads` share a queue.
 
         With `process=True`, the function runs in a [child process](jobs.md#processes), so that CPU-heavy work
-        does not slow the game down. The process is killed after `timeout_s`. Such functions share a queue
-        with two processes, unless they name a `queue`, whose `threads` is then its number of processes.
+        does not slow the game down. The `threads` of its `queue` are then processes.
 
         With `durable=True`, each job is stored and runs at least once; see [Background jobs](../jobs.md). The
         function has four threads of its own unless it names a `queue`, and any number of jobs can wait. A

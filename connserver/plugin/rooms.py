@@ -103,17 +103,12 @@ def shared(
 ) -> T:
     """Declare a field that is synchronized to clients: `gems: list[Cell] = shared([])`.
 
-    A shared field of a room object is sent to every member; a shared field of a user object is sent to that
-    user's own clients. Clients receive the full value once, and then each change after it is committed.
-    A shared field of a `GameState` is sent to all clients, one of a `WorldState` to the players in its world,
-    and one of an `Instance` to those in that instance. Any other kind needs a method `on_watch(self, ctx)`,
-    which decides whose clients may watch an object and receive its shared fields. The options are for rooms.
+    Clients receive the full value once, and then each change after it is committed. The field's class decides
+    [who receives it](../concepts.md#choosing-how-to-sync-state). The options are for rooms.
 
     * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
       `dict[str, Pawn]`. Changes are sent at the room's `send_hz` and, as with `transient` fields, are not
       committed individually: after a failover the values are up to half a second old.
-      Changes made in lifecycle handlers such as `on_join` are committed immediately, so the entries stay
-      consistent with the membership.
     * `owner`: the field is a dict, and each member sees only the entry under their own key.
     * `roles`: only members with one of these roles see the field.
     * `at`: for fast fields, the names of the x and y coordinates in each entry. Members with a view
@@ -148,9 +143,7 @@ class RoomObject(Object):
     The server calls the `on_…` lifecycle handlers; override the ones you need. No other method name may start
     with `on_`, unless the method is decorated with `@method` or `@every`.
 
-    Any method with the signature `(self, ctx, …)` can be the target of a timer, `ctx.call` or `then`, without
-    a decorator: `ctx.timer("bell").set(self.ring, after_s=3)`. From outside the room, use
-    `ctx.call(room, Race.ring)`, where `room` is `ctx.objects.named(Race, "race")`.
+    Its methods can be the targets of [timers and calls](../rooms.md#timers-and-calls).
 
     Example:
 
@@ -184,9 +177,8 @@ class RoomObject(Object):
     def on_join(self, ctx: Context, member: Member) -> None:
         """Called when a user joins. Raise `Refused` to reject the user.
 
-        Additional parameters are filled from the fields of the client's join request. Like every
-        [access check](plugins.md#access-checks), it also rejects by returning False, and cannot wait for a
-        call.
+        Additional parameters are filled from the fields of the client's join request. It is an
+        [access check](plugins.md#access-checks).
         """
 
     def on_start(self, ctx: Context) -> None:
@@ -262,13 +254,11 @@ def method(
     * `target`: another name for the object's field, or a function that returns the object's name or `Ref`,
       such as `lambda ctx, me: me.clan`. It runs on the caller, and can take arguments of the call.
     * `create`: a named object is created if it is missing. Rooms and avatars have neither this nor `target`.
-    * `fast`: for high-frequency player input, such as steering, which clients send with `room.input`. Inputs
-      wait up to 60 ms for the next `@every` tick, and run in one transaction with it. They get no reply, and
-      can be lost in a crash or under overload. The reply to a call of a fast method only confirms receipt.
+    * `fast`: for high-frequency player input, such as steering, which clients send with `room.input`.
+      [Inputs](realtime.md#inputs) get no reply, and can be lost.
     * `step_hz`: for a fast method of which each input is one fixed step, as client-side prediction needs, the
-      rate at which clients send it. A jitter buffer then spreads each member's inputs evenly over the ticks,
-      and keeps anyone from moving faster by sending more. It is at most 120. A room can have one such
-      method, and needs a tick of at least `step_hz` / 6.5 Hz.
+      rate at which clients send it. The inputs pass a [jitter buffer](realtime.md#the-jitter-buffer). The
+      rate is at most 120. A room can have one such method, and needs a tick of at least `step_hz` / 6.5 Hz.
 
     Example:
 
@@ -316,9 +306,7 @@ def every(*, hz: float) -> Callable[[F], F]:
     """Declare a `RoomObject` method as a tick handler that runs `hz` times a second.
 
     The signature is `def tick(self, ctx)`, and `ctx.dt` is the time since the previous tick. Ticks run only
-    while the room has members. Each room ticks in its own transaction, so a failure in one room does not
-    affect the others. Ticks share the worker's time with requests: under overload the tick rate drops for all
-    rooms, and an alert is raised.
+    while the room has members. Each room ticks in its own transaction.
 
     Example:
 

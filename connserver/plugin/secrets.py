@@ -39,8 +39,7 @@ def secret(name: str) -> str:
     """Return a secret, such as an API key or the key with which a provider signs its webhooks.
 
     The value is the one stored with `cs-cluster secret set NAME`, or else that of the environment variable
-    `NAME`. If there is neither, the handler fails with an incident that says how to set it. The value is
-    redacted from logs and tracebacks.
+    `NAME`. If there is neither, the handler fails with an incident that says how to set it.
 
     Call this where the value is used: in a handler, in `on` or `key`, or in a background function. Stored
     secrets are not available while the plugin is imported. Do not put the value in a field or in the

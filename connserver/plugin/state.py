@@ -10,8 +10,7 @@ class GameState(Object):
     """The base class of game-wide state, such as events, prices and switches. Apply `@plugin.state`.
 
     The server creates one object of the kind. Every handler reads it with `Context.state`, and all clients
-    receive its `shared` fields. Any method with the signature `(self, ctx, …)` can be the target of a timer,
-    `ctx.call` or `then`. See [Game state](state.md).
+    receive its `shared` fields. See [Game state](state.md).
 
     Example:
 

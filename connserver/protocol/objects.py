@@ -108,9 +108,8 @@ class Transient:
 def transient(default: T) -> T:
     """Declare a field that bypasses the write-ahead log, for values that change often.
 
-    A handler that changes only transient fields needs no commit. After a failover, these fields roll back by
-    at most half a second, and never past a handler that changed a stored field or had another durable effect.
-    Above 8 MiB in one object they are not saved, which is reported as an incident.
+    A handler that changes only transient fields needs no commit. After a failover, these fields
+    [roll back](realtime.md#snapshots-and-failovers) by at most half a second.
 
     Example:
 
@@ -140,8 +139,8 @@ def sensitive(default: T) -> T:
     """Declare a field whose value operators must not see, such as a password hash.
 
     Commands, the console and the change history mask the value, searches ignore it, and a user's export
-    leaves it out. It is stored like any other field, so the database and its backups contain it. The same
-    function marks a secret argument of `ctx.call`.
+    leaves it out. The database and its backups contain it. The same function marks a secret argument of
+    `ctx.call`.
 
     Example:
 

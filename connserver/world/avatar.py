@@ -112,8 +112,7 @@ class Avatar(Entity):
         """Called before the avatar appears in the world. Raise `Refused` to keep the player out.
 
         It runs in the user's partition, so `ctx.objects.get(self.user)` works here and in `on_spawn`. It does
-        not run for a player who returns while the avatar still lingers. Both handlers are
-        [access checks](plugins.md#access-checks), so returning False also keeps the player out.
+        not run for a player who returns while the avatar still lingers.
         """
 
     def on_leave(self, ctx: Context) -> None:
@@ -124,8 +123,7 @@ class Avatar(Entity):
 
         If it fails, it is [parked](handlers.md#parked-work), and the avatar remains. An erasure waits for it.
 
-        A later user with the same login name gets the same `ref`. Instances that the user owns, or that
-        are named by the avatar's `ref`, are cleared without this handler.
+        A later user with the same login name gets the same `ref`.
         """
 
     @method(CLICK, fast=True, rate_hz=20)

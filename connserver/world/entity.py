@@ -213,9 +213,8 @@ class Entity(Object):
     def distance_to(self, other: Position) -> float:
         """Return the straight distance to an entity or to a point `(x, y)`.
 
-        It is infinite for an entity on another map or in another instance. An entity with a `size` counts
-        from the middle of its nearest tile. On a map with floors, it is measured in space, and is infinite
-        for an entity on another floor that is not visible.
+        It is infinite for an entity on another map or in another instance.
+        [Sizes](building.md#entities-with-a-size) and [floors](3d.md#floors) have further rules.
         """
         line = self._cs_line_to(other)
         if self._cs_has_floors and line is not None:

@@ -20,11 +20,9 @@ class Instance(Object):
 
     Each instance has one such object, whose `named` is the instance's name. The entities in it read and
     change the object with `Instance.of`, and the players in it receive its `shared` fields in `world.state`.
-    Elsewhere it is an ordinary named object: call or borrow `ctx.objects.named(House, name)`. Any method with
-    the signature `(self, ctx, …)` can be the target of a timer, `ctx.call` or `then`.
+    Elsewhere it is an ordinary named object: call or borrow `ctx.objects.named(House, name)`.
 
-    The field `owner` is a user, such as an avatar's `user`, or None. An instance is kept for as long as it
-    has an owner, and is exported and deleted with that user. See the [rules](worlds.md#instances).
+    The field `owner` is a user, such as an avatar's `user`, or None. See the [rules](worlds.md#instances).
 
     Example:
 

@@ -230,7 +230,7 @@ class World(Generic[S]):
         """Register a subclass of `Avatar` as the kind of the world's avatars.
 
         * `linger_s`: how long an avatar stays in the world after its player has left or disconnected, so that
-          logging out is no escape from a fight. It then goes offline, but calls still reach it.
+          logging out is no escape from a fight. Calls still reach it afterwards.
         * `schema` and `undo`: as in `@plugin.kind`.
         """
         source = caller()
@@ -311,8 +311,7 @@ class World(Generic[S]):
         """Declare that maps were renamed or tiles renumbered, each as `{OLD: NEW}`, and keep what is stored.
 
         * `maps`: such as `{"farm": "ranch"}`. The map keeps its entities, instances and changed tiles.
-        * `tiles`: such as `{11: 15}`, in all layers. A stored tile that has a new ID and is not listed swaps
-          with the old one.
+        * `tiles`: such as `{11: 15}`, in all layers.
         * `on`: the current names of the maps whose `tiles` were renumbered. By default all.
 
         Keep the call in all later versions, and add another below it for the next change. A rollback needs

@@ -51,8 +51,8 @@ class _DelayedFrame(NamedTuple):
 class World(Generic[S]):
     """The client's view of a [world](../worlds.md), returned by `Client.world`.
 
-    It survives border crossings, reconnects, failovers and `login_again`. The avatar responds to `steer`
-    at once, because its movement is predicted, unless the world was joined with `chunks=False`.
+    The avatar responds to `steer` at once, because its movement is predicted, unless the world was joined
+    with `chunks=False`.
 
     * `name`: the world's name.
     * `me`: the player's avatar, an `Entity` that is also in `entities`.

@@ -31,35 +31,16 @@ class Accounts(Part):
         plugin = Plugin("game", "1.0")
         Accounts(plugin, "account")
 
-    Set `[auth] provider = "plugin"` in `cluster.toml` so that this part authenticates logins. Clients connect
-    with the `keep` option, which stores a device key in the browser or in a file, so the device logs in as
-    the same player every time.
-
-    With the name `account`, clients can call:
-
-    * `account.register` (`name`, `password`): adds credentials, so the player can sign in on other devices.
-    * `account.enter` (`name`, `password`): signs this device in to that account. Returns `user`, with which
-      the client reconnects. Refused with the code `wrong` or, after several failed attempts, `wait`.
-    * `account.connect` (`token`, `provider`, `switch`, `move`): signs in with a token from one of the
-      `providers`. A new identity is linked to the caller. See [Sign-in providers](sign-in.md).
-    * `account.exchange` (`provider`, `auth_code`, `redirect_uri`, `code_verifier`): turns an OAuth2 code into
-      such a token.
-    * `account.disconnect` (`identity`): unlinks an identity and signs out all other devices.
-    * `account.change` (`old`, `new`, `keep`): changes the password and signs out all other devices. It
-      unlinks the identities that this device has not used, except those listed in `keep`.
-    * `account.show`: returns `name`, `providers` and `identities`, which are empty for a guest, and
-      `password_was_reset`.
-    * `account.export`: returns everything that is stored about the player.
-    * `account.delete` (`confirm`, `password`): erases the player.
+    Set `[auth] provider = "plugin"` in `cluster.toml`, and connect with the client's option `keep`. Clients
+    then call [methods](players.md#client-methods) such as `account.register`, and can sign in with the
+    [`providers`](sign-in.md).
 
     With a `mailer`, such as `Smtp`, players can confirm an address and reset their own password; see
     [E-mail](email.md). `mail_texts` maps languages to `MailTexts`, and its first entry is the default.
     `confirmations_per_hour` limits the whole game's mail to unconfirmed addresses.
 
-    Guests who have been inactive for `guest_days` are deleted, unless they have paid, have a role, or a guard
-    for the topic `"expiry"` objects, as it does for banned players. Use `@plugin.on_delete` to delete the
-    game's other data about them. The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity`,
-    `NAME-stamp` and `NAME-decoy`. See [Players and accounts](../players.md).
+    Inactive guests [expire](players.md#guest-expiry) after `guest_days`. The stored kinds are `NAME-record`,
+    `NAME-name`, `NAME-identity`, `NAME-stamp` and `NAME-decoy`. See [Players and accounts](../players.md).
     """
 
     def __init__(

@@ -45,9 +45,8 @@ class Moderation(Part):
     and further logins are rejected with `unauthorized`, the code `banned`, the reason, and the remaining time
     in `retry_after_ms`.
 
-    A mute applies to everything that checks the guard topic `"speech"`, such as `room.send` and display
-    names. A banned guest does not expire. Penalties and open cases outlast the player's erasure for up to a
-    year, without name or texts, and apply again if the login name returns.
+    See [what penalties stop](chat.md#penalties-and-blocks), and
+    [what outlasts an erasure](chat.md#deleted-players).
 
     `newcomers_wait_s` keeps players from posting for that long after their first login, which makes ban
     evasion with a new guest account less useful. Their messages are refused with the code `new` and

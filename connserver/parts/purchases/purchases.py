@@ -43,10 +43,10 @@ class Purchases(part.Part):
 
     Clients call `NAME.catalog`, `NAME.order` and `NAME.redeem`; see the [reference](purchases.md).
 
-    If you need neither refunds nor acknowledgements, pass only `deliver` and `verify(receipt, player)`. That
-    function asks the store in a background thread, and `player` is the login name. It raises `Refused` for an
-    invalid receipt, and otherwise returns the dict for `deliver`. Its `id` must be the store's transaction
-    ID, because one purchase can have many different receipts.
+    A shop [without stores](purchases.md#a-verify-function) passes only `deliver` and
+    `verify(receipt, player)`. That function asks the store in a background thread, and `player` is the login
+    name. It raises `Refused` for an invalid receipt, and otherwise returns the dict for `deliver`. Its `id`
+    must be the store's transaction ID, because one purchase can have many different receipts.
 
     Example:
 

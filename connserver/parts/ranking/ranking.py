@@ -77,17 +77,13 @@ class Ranking(Part):
     * `lowest`: whether lower scores rank higher. It cannot change while scores are stored.
     * `season`: the schedule on which a new season starts with an empty board.
     * `prize`: an internal method that runs for each of the top `winners` players after the season has ended.
-      If it fails, it is retried until it succeeds or raises `Refused` without `retry_after_ms`.
     * `review_s`: how long prizes wait after the end of a season, so that cheaters can be removed first. They
-      always wait for at least a minute, and for the season's scores that are being retried or are parked.
-    * `former_season`, `switch_on`: to change `season`, give the schedule that it had, and the date on which
-      its last season ends, such as `"2027-01-11"`.
+      always wait for at least a minute.
+    * `former_season`, `switch_on`: these [change the schedule](seasons.md#the-schedule-of-a-ranking).
 
-    A row under a login name follows that user: it shows their new profile, is part of their export, and is
-    removed from all seasons when they are deleted.
+    A row under a login name [follows that user](seasons.md#deleted-and-renamed-players).
 
-    `Leaderboard` is cheaper if there are many players and only the top ones need a rank. The stored kinds are
-    `NAME-ranking`, `NAME-page`, `NAME-standing` and `NAME-stamp`.
+    The stored kinds are `NAME-ranking`, `NAME-page`, `NAME-standing` and `NAME-stamp`.
     """
 
     @part.kind("standing", undo="skip")

@@ -98,9 +98,8 @@ class TileMap:
     ) -> Self:
         """Read a map of the Tiled editor, or a navigation mesh. Raises `MapError` if it is invalid.
 
-        `collision` names the layers whose tiles and objects are solid. By default, those are the layers
-        named `collision` or `walls`, whatever has a true `solid` or `collides` property, and tiles with
-        collision shapes. The property `opaque = false` lets sight through something solid.
+        `collision` names the layers whose tiles and objects are solid. It replaces the
+        [default rules](maps.md#collision) for what is solid.
 
         The other options are for a [navigation mesh](../3d.md), in a `.tres`, `.tscn` or `.obj` file:
 

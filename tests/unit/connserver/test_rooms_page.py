@@ -22,14 +22,11 @@ def test_matches_and_spectators() -> None:
     assert bob.join("match", mode="rush") == match and bob.join("race", mode="rush") != match
     world.advance(6)
     world.put(next(iter(world.all("match"))), hands={"ann": ["ace"]}, moves=["e4"])
-    rooms: Any = eve.call("matches.list", only="rush")["rooms"]
-    assert rooms == [{"room": match, "mode": "rush", "players": 2}]
     assert eve.join(match, watch=True) == match
     assert eve.shared(match) == {"hands": {}, "moves": ["e4"]}
     for client in (ann, bob):
         client.call("room.leave", room=match)
     assert eve.events()[-1]["msg"] == "room.left"
-    assert eve.call("matches.list")["rooms"] == []
     world.check()
 
 

@@ -6,7 +6,7 @@ from connserver import Plugin
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
-FIRST, GARDEN, FOREST, MARKET, RANGE, MOOR, INN, VILLAGE, OFFICE = python_blocks("worlds.md")
+FIRST, GARDEN, FOREST, MARKET, RANGE, INN, VILLAGE, OFFICE = python_blocks("worlds.md")
 CAMP, FORTIFY, FORT, TROLL, ACRE = python_blocks("building.md")[:5]
 PREAMBLE = FIRST.partition("tiles =")[0]
 
@@ -80,16 +80,6 @@ def test_colleagues_hear_each_other() -> None:
     world.advance(0.5)
     assert [event.fields for event in bob.events()] == [{"text": "hello"}]
     assert bob.entities()[0]["name"] == "ann"
-
-
-def test_the_wolf_roams_at_night() -> None:
-    world = start(MOOR)
-    ann = world.login("ann").world("moor")
-    world.advance(3)
-    assert ann.entities("wolf")[0]["x"] == 5.5
-    ann.call("moor.eclipse")
-    world.advance(20)
-    assert ann.entities("wolf")[0]["x"] != 5.5
 
 
 def test_a_settler_trades_wood_for_walls() -> None:
