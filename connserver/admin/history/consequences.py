@@ -104,20 +104,28 @@ class _Search:
         self._found = Consequences()
 
     def run(self, limit: int, of_server: bool) -> Consequences:
-        found, counts = self._found, Counter[UUID]()
+        """Search breadth first. Beyond `limit`, give up the roots that have the most consequences."""
+        found = self._found
+        counts = Counter[UUID]()  # by root
         rows = self._lineage.rows_of(self._given)
         found.roots = {row.action: row.action for row in rows if of_server or row.user_oid}
         rows = [row for row in rows if row.action in found.roots]
         while rows:
             new = []
             for link in [*self._entity_links(rows), *self._timer_links(rows)]:
-                if link.kind != "end" and link.action in self._ignored and link.cause not in self._ignored:
-                    continue
+                if link.kind == "end":
+                    found.links.append(link)
+                    continue  # an action that cancels a timer is no consequence of setting it
+                if link.action in self._ignored and link.cause not in self._ignored:
+                    continue  # this consequence was undone by itself
                 found.links.append(link)
-                if link.kind != "end" and link.action not in found.roots:
-                    root = found.roots[link.action] = found.roots[link.cause]
-                    counts[root] += link.action not in self._given and link.action not in self._ignored
-                    new.append(link.action)
+                if link.action in found.roots:
+                    continue
+                root = found.roots[link.cause]
+                found.roots[link.action] = root
+                is_additional = link.action not in self._given and link.action not in self._ignored
+                counts[root] += int(is_additional)
+                new.append(link.action)
             while counts.total() > limit:
                 ((root, _),) = counts.most_common(1)
                 del counts[root]
@@ -158,12 +166,14 @@ class _Search:
 
     def _past_undos(self, end: TimerEnd) -> TimerEnd:
         """Follow a timer that was cancelled, but has returned because that was undone."""
-        while end.row is not None and not end.is_run and (undo := self._undone.get(end.row.action)):
+        while end.row is not None and not end.is_run:
+            undo = self._undone.get(end.row.action)
+            if undo is None:
+                break
             wanted = self._identity(end.row.oid)
             created = (row for row in self._lineage.rows_of([undo]) if row.is_creation and row.kind == TIMER)
-            if (
-                restored := next((row for row in created if self._identity(row.oid) == wanted), None)
-            ) is None:
+            restored = next((row for row in created if self._identity(row.oid) == wanted), None)
+            if restored is None:
                 break
             (later,) = self._lineage.timer_ends([restored])
             end = later._replace(idle_runs=end.idle_runs + later.idle_runs)
@@ -172,8 +182,10 @@ class _Search:
     def _identity(self, timer: int) -> tuple[int, str]:
         """Return the object and the name of a stored timer, which stay the same when it is restored."""
         fields = fields_of(self._history.last_state(timer)) or {}
-        entity = self._history.entity(target := fields.get("target", 0))
-        return target if entity is None else entity.oid, fields.get("name", "")
+        target = fields.get("target", 0)
+        if (entity := self._history.entity(target)) is not None:
+            target = entity.oid
+        return target, fields.get("name", "")
 
     def _is_followed(self, row: Row, end: TimerEnd, timer: bytes | None) -> bool:
         if timer is None:  # a patch has replaced it, and any other state names the same object
@@ -182,8 +194,10 @@ class _Search:
         target = target_of(timer)
         if self._for_undo and self._is_skipped(self._lineage.last_kind(target)):
             return False
-        # A player who happens to start the clock of a guild or a world does not own all its runs.
-        return bool(row.user_name and not end.idle_runs) or not self._lineage.is_shared(target)
+        if row.user_name and not end.idle_runs:
+            return True  # the very timer that a player has set
+        # A player who happens to start the clock of a guild or a world does not own all its later runs.
+        return not self._lineage.is_shared(target)
 
     def _is_skipped(self, kind: str) -> bool:
         return self._history.declarations.undo_policy(kind) == "skip"
@@ -195,7 +209,8 @@ class _Search:
         entity = history.entity(timer.get("target", 0))
         creator = found.created.get(entity.oid) if entity else None
         spreads = creator is not None and creator not in self._given
-        if not (end.idle_runs or timer.get("every_s") or is_set_again or spreads):
+        repeats = end.idle_runs or timer.get("every_s") or is_set_again
+        if not repeats and not spreads:
             return
         if (newest := next(history.stored_changes(end.oid), None)) is None:
             return
@@ -209,8 +224,10 @@ class _Search:
     def _entity_links(self, rows: list[Row]) -> Iterator[Link]:
         history, found, spawned = self._history, self._found, dict[int, UUID]()
         for row in rows:
-            if not row.is_creation or row.kind == TIMER or local_of(row.oid) >= FIRST_NAMED_LOCAL:
-                continue  # which leaves out avatars
+            if not row.is_creation or row.kind == TIMER:
+                continue
+            if local_of(row.oid) >= FIRST_NAMED_LOCAL:
+                continue  # a named object or an avatar
             found.created[row.oid] = row.action
             if history.entity(row.oid) is not None and not self._is_skipped(row.kind):
                 spawned[row.oid] = row.action
@@ -221,16 +238,23 @@ class _Search:
             # An entity that an undo has restored also acted before its removal.
             if action > spawned[oid] or oid not in restored:
                 yield Link(spawned[oid], action, "act")
-        for oid, cause in spawned.items() if self._for_undo else ():
-            if cause not in self._ignored and (entity := history.entity(oid)) is not None:
+        if not self._for_undo:
+            return
+        for oid, cause in spawned.items():
+            if cause in self._ignored:
+                continue
+            if (entity := history.entity(oid)) is not None:
                 yield from (Link(cause, action, "touch") for action in self._touches(entity, cause))
 
     def _touches(self, entity: EntityHistory, spawn: UUID) -> list[UUID]:
         """Return the later actions that changed nothing but an entity, its timers and whether it blocks."""
         later = {change.action for change in takewhile(lambda each: each.action != spawn, entity.changes())}
         later = {action for action in later if action not in self._given and action not in self._ignored}
-        touches, unsure = [], []
-        for action, rows in groupby(self._lineage.rows_of(later) if later else (), lambda row: row.action):
+        if not later:
+            return []
+        touches = []
+        unsure = []  # only their states tell whether the timers and chunks concern just this entity
+        for action, rows in groupby(self._lineage.rows_of(later), lambda row: row.action):
             kinds = {self._lineage.kind_of(row) for row in rows if row.oid not in entity.bodies}
             if not kinds:
                 touches.append(action)

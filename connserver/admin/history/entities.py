@@ -68,8 +68,13 @@ class EntityHistory:
             yield self._changes[index]
 
     def _last_departure(self) -> Change | None:
-        if self._stored is not None or (not self._stays and next(self._walk, None) is None):
+        """Return the row in which the entity left a body, if it has not arrived in the next one yet."""
+        if self._stored is not None:
             return None
+        if not self._stays:
+            first_stay = next(self._walk, None)
+            if first_stay is None:
+                return None
         row = self._stays[0].rows[0]
         return row if row.called == HANDOVER else None
 
@@ -104,11 +109,16 @@ class EntityHistory:
     def _body_before(self, arrival: Change | None) -> int | None:
         """Return the body of the stay before this row, or else of the newest unread stay."""
         epoch = _epoch(arrival) if arrival else 0
-        if arrival and not epoch and _fields(arrival) and not is_avatar_state(_fields(arrival)):
-            return None  # that was its first stay, so the slow search for other bodies would find none
+        if arrival and not epoch:
+            fields = _fields(arrival)
+            if fields and not is_avatar_state(fields):
+                return None  # that was its first stay, so the slow search for other bodies would find none
 
         def fits(row: Change) -> bool:
-            return _epoch(row) == epoch - 1 if epoch else row.called != HANDOVER
+            """Whether the row can be the end of the wanted stay."""
+            if epoch:
+                return _epoch(row) == epoch - 1
+            return row.called != HANDOVER
 
         rows = [row for body in sorted(self.bodies) if (row := self._peek(body))]
         # Only an avatar can start again at epoch 0, when its player joins after it was removed.
@@ -117,7 +127,8 @@ class EntityHistory:
             newest = max(rows, key=lambda row: (bool(epoch) and fits(row), row.at, _epoch(row)), default=None)
         else:
             newest = max(rows, key=lambda row: (_epoch(row), row.at), default=None)
-        if not self._has_all_bodies and (is_avatar or newest is None or not fits(newest)):
+        is_certain = not is_avatar and newest is not None and fits(newest)
+        if not is_certain and not self._has_all_bodies:
             self.bodies.update(self._reader.bodies_of(self.oid))
             self._has_all_bodies = True
             return self._body_before(arrival)
@@ -161,19 +172,26 @@ class EntityHistory:
 
     def timers_removed_with(self, removal: Change) -> list[Change]:
         """Return the cancellations of a removed entity's timers, as parts of the action that removed it."""
-        rows = map(self.timer_change, self._timers_ended_by(self._stays[-removal.position[0]].rows[0]))
+        rank = removal.position[0]  # see `_relocated`
+        last_row = self._stays[-rank].rows[0]
+        rows = map(self.timer_change, self._timers_ended_by(last_row))
         return [replace(removal, oid=row.oid, position=row.position, before=row.before) for row in rows]
 
     def timer_beyond(self, moved: Change, direction: int) -> int | None:
         """Return the stored ID that a timer had in the stay after (1) or before (-1) its handover."""
         timer = timer_of(moved)
         index = -self._stay_at(timer["target"], moved.position).rank - direction
-        while len(self._stays) <= index and next(self._walk, None) is not None:
-            pass
+        while len(self._stays) <= index:
+            if next(self._walk, None) is None:
+                break
         if not 0 <= index < len(self._stays) or not self._stays[index].rows:
             return None
-        end = self._stays[index].rows[-1 if direction > 0 else 0]
-        rows = self._timers_ended_by(end) if end.called == HANDOVER else []
+        stay = self._stays[index]
+        arrival, departure = stay.rows[-1], stay.rows[0]
+        end = arrival if direction > 0 else departure
+        if end.called != HANDOVER:
+            return None
+        rows = self._timers_ended_by(end)
         return next((row.oid for row in rows if timer_of(row)["name"] == timer["name"]), None)
 
     def _timers_ended_by(self, end: Change) -> list[Change]:
@@ -219,5 +237,6 @@ def _epoch(row: Change) -> int:
 
 
 def _relocated(row: Change, oid: int, stay: _Stay, before: Image | None, after: Image | None) -> Change:
+    """Return a row under a lasting ID. The stay's rank leads its position, which orders it across groups."""
     position = (stay.rank, *row.position)
     return replace(row, oid=oid, stored_as=row.oid, position=position, before=before, after=after)

@@ -177,7 +177,10 @@ class Lineage:
 
     def chunks_of(self, entity: int) -> set[int]:
         """Return the chunks that were changed together with an entity's spawn, if the history has that."""
-        rows = self.rows_of([spawn.action]) if (spawn := self._spawn_of(entity)) else []
+        spawn = self._spawn_of(entity)
+        if spawn is None:
+            return set()
+        rows = self.rows_of([spawn.action])
         return {row.oid for row in rows if self.kind_of(row).endswith(chunk_kind(""))}
 
     def is_shared(self, oid: int) -> bool:
@@ -211,16 +214,24 @@ class Lineage:
     def _handed_over(self, row: Row, direction: int) -> Row | None:
         """Return the row of the same timer on the other side of a handover: later (1) or earlier (-1)."""
         change = next((each for each in self._reader.stored_changes(row.oid) if each.key == row.key), None)
-        timer = change and fields_of(change.before or change.after)
-        entity = self._find_entity(timer["target"]) if timer else None
-        moved = entity.timer_beyond(change, direction) if change and entity else None
+        if change is None:
+            return None
+        timer = fields_of(change.before or change.after)
+        if not timer:
+            return None
+        entity = self._find_entity(timer["target"])
+        if entity is None:
+            return None
+        moved = entity.timer_beyond(change, direction)
         if moved is None:
             return None
         if direction > 0:
             return self._edge(moved, "ASC")
-        setting = next(iter(list(self._reader.stored_changes(moved))[1:]), None)
-        rows = self.rows_of([setting.action]) if setting else []
-        return next((each for each in rows if setting and each.key == setting.key), None)
+        changes = list(self._reader.stored_changes(moved))
+        if len(changes) < 2:
+            return None
+        setting = changes[1]  # the newest change is the timer's departure
+        return next((each for each in self.rows_of([setting.action]) if each.key == setting.key), None)
 
     def acts_of(self, entities: Collection[int]) -> list[tuple[int, UUID]]:
         """Pair these entities with the actions that they began by themselves."""
@@ -241,6 +252,7 @@ class Lineage:
         ]
 
     def _find_author(self, first: Row) -> None:
+        """Follow spawns and timers back to a player, and record that name for every action on the way."""
         row: Row | None = first
         chain, name = dict[UUID, None](), ""
         while row is not None and row.action not in chain:
@@ -256,33 +268,48 @@ class Lineage:
         self._authors |= dict.fromkeys(chain, name)
 
     def _player_of(self, row: Row) -> str:
-        if row.user_name or not row.user_oid:
-            return row.user_name if row.user_oid or row.user_name == REDACTED else ""
+        if row.user_name == REDACTED:
+            return REDACTED
+        if not row.user_oid:
+            return ""  # an operator or the server
+        if row.user_name:
+            return row.user_name
         source = self._reader.stored_image(row.user_oid)
-        is_user = source is not None and source.kind in self._reader.declarations.user_kinds
-        return str((fields_of(source) or {}).get(NAME, "")) if is_user else ""
+        if source is None or source.kind not in self._reader.declarations.user_kinds:
+            return ""
+        return str((fields_of(source) or {}).get(NAME, ""))
 
     def _spawn_of(self, entity: int) -> Row | None:
         row = self._edge(entity, "ASC")
-        return row if row is not None and row.is_creation and row.called != HANDOVER else None
+        if row is None or not row.is_creation or row.called == HANDOVER:
+            return None  # the history begins after the spawn
+        return row
 
     def setter_of(self, action: UUID) -> Row | None:
         """Return the row that set the timer which an action ran, if there is one."""
         self._trace({action})
         if (known := self._setters[action]) is None:
             return None
-        row: Row | None = known[1]
+        row: Row | None
+        timer, row = known
         while row is not None and row.called == HANDOVER:
             row = self._handed_over(row, -1)
-        return None if row is None or (not row.user_name and self.is_shared(target_of(known[0]))) else row
+        if row is None:
+            return None
+        if not row.user_name and self.is_shared(target_of(timer)):
+            return None  # a guild's clock has set itself again, for example
+        return row
 
     def _trace(self, actions: set[UUID]) -> None:
-        if not (actions := {action for action in actions if action not in self._setters}):
+        """Read the chains of timers that led to these actions into `_setters`."""
+        actions = {action for action in actions if action not in self._setters}
+        if not actions:
             return
         self._setters |= dict.fromkeys(actions)
         limit = len(actions) + MAX_TRACED_RUNS
         for run, timer, *columns in self._select(READ_SETTERS, actions=list(actions), limit=limit):
-            self._setters[run] = timer, (row := _row(*columns))
+            row = _row(*columns)
+            self._setters[run] = timer, row
             self._setters.setdefault(row.action)
 
 
@@ -292,4 +319,7 @@ def _row(oid: int, op: int, number: int, action: UUID, depth: int, user_oid: int
 
 def target_of(timer: bytes | None) -> int:
     """Return the object of a stored timer, or 0 if that is unknown."""
-    return int((fields_of(Image(ObjectId(0), TIMER, 1, timer)) or {}).get("target", 0)) if timer else 0
+    if not timer:
+        return 0
+    fields = fields_of(Image(ObjectId(0), TIMER, 1, timer)) or {}
+    return int(fields.get("target", 0))

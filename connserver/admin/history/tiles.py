@@ -37,8 +37,11 @@ def blocked_only_in(chunk: Fields | None, other: Fields | None) -> list[tuple[in
 
 def spot_of(tile: Tile, has_floors: bool) -> int:
     """Return the index under which a chunk lists the entities on a tile. It includes the layer's floor."""
-    number = tile[0].partition(" ")[2] if has_floors else ""
-    return tile[1] + (int(number) - 1) * CHUNK_AREA if number.isdecimal() else tile[1]
+    layer, index = tile
+    _, _, floor_number = layer.partition(" ")  # as in "walls 2"
+    if not has_floors or not floor_number.isdecimal():
+        return index
+    return index + (int(floor_number) - 1) * CHUNK_AREA
 
 
 def describe_tiles(
@@ -60,8 +63,6 @@ def describe_tiles(
     line = ", ".join(f"{name} {old[name]} → {new[name]}" for name in islice(old, MAX_DESCRIBED_TILES))
     if len(old) > MAX_DESCRIBED_TILES:
         line += f" and {counted(len(old) - MAX_DESCRIBED_TILES, 'more tile')}"
-    return (
-        old,
-        new,
-        line or ("blocking entities" if packed_blockers(before) != packed_blockers(after) else "no tiles"),
-    )
+    if not line:
+        line = "blocking entities" if packed_blockers(before) != packed_blockers(after) else "no tiles"
+    return old, new, line

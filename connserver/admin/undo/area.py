@@ -62,7 +62,8 @@ class _Chunk:
 
     def square_of(self, spot: int) -> Square:
         """Return where a tile, or a `spot_of` one, is on the map."""
-        fields, (floor, index) = fields_of(self.image) or {}, divmod(spot, CHUNK_AREA)
+        fields = fields_of(self.image) or {}
+        floor, index = divmod(spot, CHUNK_AREA)
         row, column = divmod(index, CHUNK_TILES)
         return fields["x"] * CHUNK_TILES + column, fields["y"] * CHUNK_TILES + row, floor
 
@@ -86,25 +87,13 @@ class _Restore:
         entities.choose(admin, plan, self._options)
         occupied = self._occupied(entities.removed)
         for chunk in self._chunks:
-            built = self._built_outside(chunk)
-            for entity, spot in blocked_only_in(chunk.then, chunk.now):
-                if (spawn := occupied.get(chunk.square_of(spot))) is not None:
-                    entities.keep(plan, entity, f"would return where {title(spawn)} stands")
-                elif spot in built:
-                    entities.keep(
-                        plan, entity, f"would return on {built[spot]}, which has changed outside the area"
-                    )
+            self._keep_obstructed(plan, entities, chunk, occupied)
         entities.add_to(plan)
         for chunk in self._chunks:
             self._add_chunk(plan, chunk, occupied)
-        changes = history.lineage.attributed(row for rows in plan.undone for row in rows)
-        by_action: dict[UUID, list[Change]] = {}
-        for change in sorted(changes, key=lambda change: (change.action, change.at)):
-            by_action.setdefault(change.action, []).append(change)
-        plan.undone = [*reversed(by_action.values())]
-        last = history.lineage.attributed(kept.changes[0] for kept in plan.stays)
-        plan.stays = [replace(kept, changes=[row]) for kept, row in zip(plan.stays, last, strict=True)]
-        if (instance := split_place(layout.place)[1]) and self._stored_instance() is None:
+        self._attribute(plan)
+        _, instance = split_place(layout.place)
+        if instance and self._stored_instance() is None:
             plan.notes.append(f"The map {layout.map} has no instance {instance} at present; check the name.")
         if plan.objects:
             plan.notes.append(
@@ -114,13 +103,40 @@ class _Restore:
         if kinds := sorted(entities.spreading_kinds):
             kept = entities.staying(kinds)
             plan.notes.append(f"Any {' or '.join(kinds)} that appears in the area meanwhile is removed too.")
-            plan.follow_up = lambda admin: (
-                []
-                if remove_offspring(admin, layout, kinds, kept)
-                else [f"More of {', '.join(kinds)} keep appearing; change the plugin to stop them."]
-            )
+            plan.follow_up = lambda admin: self._stop_spreading(admin, kinds, kept)
         plan.recheck = lambda _, later: self._late_tiles(later)
         return plan
+
+    def _keep_obstructed(
+        self, plan: Plan, entities: AreaEntities, chunk: _Chunk, occupied: dict[Square, Image]
+    ) -> None:
+        """Do not bring back a blocking entity whose place is taken by something that stays."""
+        built = self._built_outside(chunk)
+        for entity, spot in blocked_only_in(chunk.then, chunk.now):
+            occupant = occupied.get(chunk.square_of(spot))
+            if occupant is not None:
+                entities.keep(plan, entity, f"would return where {title(occupant)} stands")
+            elif spot in built:
+                entities.keep(
+                    plan, entity, f"would return on {built[spot]}, which has changed outside the area"
+                )
+
+    def _attribute(self, plan: Plan) -> None:
+        """Name the players behind the plan's changes, and group the undone changes by action."""
+        lineage = self._history.lineage
+        changes = lineage.attributed(row for rows in plan.undone for row in rows)
+        by_action: dict[UUID, list[Change]] = {}
+        for change in sorted(changes, key=lambda change: (change.action, change.at)):
+            by_action.setdefault(change.action, []).append(change)
+        plan.undone = [*reversed(by_action.values())]
+        newest = lineage.attributed(kept.changes[0] for kept in plan.stays)
+        plan.stays = [replace(kept, changes=[row]) for kept, row in zip(plan.stays, newest, strict=True)]
+
+    def _stop_spreading(self, admin: Admin, kinds: list[str], kept: set[int]) -> list[str]:
+        has_stopped = remove_offspring(admin, self._layout, kinds, kept)
+        if has_stopped:
+            return []
+        return [f"More of {', '.join(kinds)} keep appearing; change the plugin to stop them."]
 
     def _name(self) -> str:
         layout, instance = self._layout, split_place(self._layout.place)[1]
@@ -174,28 +190,34 @@ class _Restore:
 
     def _occupied(self, removed: set[int]) -> dict[Square, Image]:
         """Map tiles to the blocking entities that have come since the time, and that stay."""
-        return {
-            chunk.square_of(index): image
-            for chunk in self._chunks
-            for entity, index in blocked_only_in(chunk.now, chunk.then)
-            if entity not in removed and (image := self._history.image(entity)) is not None
-            if self._history.state(entity, self._since) is None
-        }
+        occupied = {}
+        for chunk in self._chunks:
+            for entity, spot in blocked_only_in(chunk.now, chunk.then):
+                if entity in removed:
+                    continue
+                image = self._history.image(entity)
+                if image is not None and self._history.state(entity, self._since) is None:
+                    occupied[chunk.square_of(spot)] = image
+        return occupied
 
     def _add_chunk(self, plan: Plan, chunk: _Chunk, occupied: dict[Square, Image]) -> None:
         if is_erased(chunk.changes[-1].before):
             plan.stays.append(KeptAction(chunk.changes, "erased", f"{title(chunk.image)} has erased data"))
             return
         tiles = set(self._inside(chunk, chunk.then, chunk.now))
-        rows = [
-            (row, touched)
-            for row in (chunk.changes if tiles else ())
-            if (touched := tiles.intersection(changed_tiles(fields_of(row.before), fields_of(row.after))))
-        ]
+        if not tiles:
+            return
+        rows = []
+        for row in chunk.changes:
+            touched = tiles.intersection(changed_tiles(fields_of(row.before), fields_of(row.after)))
+            if touched:
+                rows.append((row, touched))
         fields = fields_of(chunk.image) or {}
 
         def keep(row: Change, kept: set[Tile], cause: Cause, reason: str) -> None:
-            if kept := kept & tiles:
+            """Take tiles out of the restore, and list each only for its first reason."""
+            kept = kept & tiles
+            if kept:
                 more = f" (like {counted(len(kept) - 1, 'more tile')})" if len(kept) > 1 else ""
                 plan.stays.append(
                     KeptAction([row], cause, f"{describe_tile(fields, min(kept))} {reason}{more}")

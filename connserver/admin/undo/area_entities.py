@@ -100,21 +100,32 @@ class AreaEntities:
         return {*self._entities, *(parse_oid(each["entity_id"]) for each in stored if each)} - self.removed
 
     def _is_restless(self, entity: _Changed) -> bool:
+        """Whether it changes without a player: it has timers, or its kind acts by itself."""
         return bool(entity.history.timers()) or self._history.declarations.kinds[entity.last.kind].is_active
 
     def _read(self, body: int) -> _Changed | None:
         history, layout = self._history, self._layout
         image = history.last_state(body)
-        if image is None or image.kind not in layout.entity_kinds or not (fields := fields_of(image)):
+        if image is None or image.kind not in layout.entity_kinds:
             return None
-        if place_of(fields["zone"]) != layout.place or (entity := history.entity(body)) is None:
+        fields = fields_of(image)
+        if not fields or place_of(fields["zone"]) != layout.place:
+            return None
+        entity = history.entity(body)
+        if entity is None:
             return None
         changes = list(takewhile(lambda change: change.at > self._since, entity.changes()))
-        if not changes or (last := entity.image() or changes[0].before) is None:
+        if not changes:
             return None
-        then, now = (self._fields(state) for state in (changes[-1].before, entity.image()))
+        last = entity.image() or changes[0].before
+        if last is None:
+            return None
+        then = self._fields(changes[-1].before)
+        now = self._fields(entity.image())
+        if then == now:
+            return None
         is_from_area = layout.contains(floor(fields["spawn_x"]), floor(fields["spawn_y"])) or layout.is_whole
-        return None if then == now else _Changed(entity, changes, last, is_from_area, then, now)
+        return _Changed(entity, changes, last, is_from_area, then, now)
 
     def _fields(self, image: Image | None) -> Fields | None:
         if image is None:
@@ -133,29 +144,33 @@ class AreaEntities:
             is_here = is_on_map and (entity.now is None or oid in inside)
             if state.get("spawn_point") and entity.then is None:
                 continue  # the map has put it there
-            if not entity.is_from_area and (entity.now is None or not is_here):
-                untraced[kind] += (
-                    is_here and kind not in self._layout.immobile_kinds and not state["spawn_point"]
-                )
+            has_moved_in = is_here and entity.now is not None
+            if not entity.is_from_area and not has_moved_in:
+                # A sheep from elsewhere may have been killed in the area, but positions have no history.
+                can_move = kind not in self._layout.immobile_kinds
+                if is_here and can_move and not state["spawn_point"]:
+                    untraced[kind] += 1
             elif entity.now is None and self._would_end_again(entity):
                 ended[kind] += 1
             elif self._history.declarations.undo_policy(kind) == "skip":
                 plan.skipped += entity.changes
-            elif why := self._obstacle(entity, is_here, erasing) or protection(
-                self._history, entity.changes, plan, options
-            ):
-                plan.stays.append(KeptAction(entity.changes, why[0], f"{title(entity.last)} {why[1]}"))
-            elif oid in options.spared:
-                reason = f"{title(entity.last)} was excluded by the operator"
-                plan.stays.append(KeptAction(entity.changes, "excluded", reason))
             else:
-                self._chosen[oid] = entity
+                reason = self._obstacle(entity, is_here, erasing)
+                if reason is None:
+                    reason = protection(self._history, entity.changes, plan, options)
+                if reason is None and oid in options.spared:
+                    reason = "excluded", "was excluded by the operator"
+                if reason is None:
+                    self._chosen[oid] = entity
+                else:
+                    cause, text = reason
+                    plan.stays.append(KeptAction(entity.changes, cause, f"{title(entity.last)} {text}"))
         for oid in sorted(options.spared - self._entities.keys()):
             plan.notes.append(
                 f"--except: {format_oid(oid)} is no entity that has changed here; check the id."
             )
         for counts, why_not in (
-            (+untraced, "they were spawned outside the area, and the history does not say where they were"),
+            (untraced, "they were spawned outside the area, and the history does not say where they were"),
             (ended, "their own timers would remove them again at once"),
         ):
             if counts:
@@ -172,30 +187,29 @@ class AreaEntities:
         for group, entities in by_group.items():
             bodies = list(entities)
             for start in range(0, len(bodies), ADMIN_ROWS):
-                located = admin.call(LocateBodies(group=group, oids=bodies[start : start + ADMIN_ROWS]))
-                for body_id, (x, y) in located.positions.items():
-                    if self._layout.is_whole or self._layout.contains(floor(x), floor(y)):
-                        inside.add(entities[body_id])
-                # A short-lived entity can have gone since the snapshot. Its removal then changes nothing.
-                gone = (
-                    entities[each]
-                    for each in bodies[start : start + ADMIN_ROWS]
-                    if each not in located.positions
-                )
-                inside.update(
-                    oid
-                    for oid in gone
-                    if self._entities[oid].then is None and self._entities[oid].is_from_area
-                )
+                batch = bodies[start : start + ADMIN_ROWS]
+                positions = admin.call(LocateBodies(group=group, oids=batch)).positions
+                for body_id in batch:
+                    oid = entities[body_id]
+                    if self._is_inside(self._entities[oid], positions.get(body_id)):
+                        inside.add(oid)
         return inside
+
+    def _is_inside(self, entity: _Changed, position: tuple[float, float] | None) -> bool:
+        if position is None:
+            # A short-lived entity can have gone since the snapshot. Its removal then changes nothing.
+            return entity.then is None and entity.is_from_area
+        x, y = position
+        return self._layout.is_whole or self._layout.contains(floor(x), floor(y))
 
     def _would_end_again(self, entity: _Changed) -> bool:
         """Whether a timer that it had at the time has removed it, or its `lasts_s` are over."""
-        return any(
-            timer["method"] == entity.changes[0].called
-            or (timer["method"].endswith("._remove") and timer["due"] <= self._layout.now)
-            for timer in self._timers_then(entity).values()
-        )
+        for timer in self._timers_then(entity).values():
+            if timer["method"] == entity.changes[0].called:
+                return True
+            if timer["method"].endswith("._remove") and timer["due"] <= self._layout.now:
+                return True
+        return False
 
     def _obstacle(self, entity: _Changed, is_here: bool, erasing: set[UUID]) -> Reason | None:
         if not entity.is_from_area:
@@ -223,11 +237,14 @@ class AreaEntities:
         if former is not None and MARK in (former.data or b""):
             return True
         returning = _game_strings(entity.then) - _game_strings(entity.now)
-        return bool(returning) and any(
-            returning & (_game_strings(fields_of(change.after)) - _game_strings(fields_of(change.before)))
-            for change in entity.history.changes()
-            if change.user == REDACTED
-        )
+        if not returning:
+            return False
+        for change in entity.history.changes():
+            if change.user == REDACTED:
+                written = _game_strings(fields_of(change.after)) - _game_strings(fields_of(change.before))
+                if written & returning:
+                    return True  # such as the text of a sign, which another player has overwritten since
+        return False
 
     def keep(self, plan: Plan, oid: int, reason: str) -> None:
         """Do not bring an entity back after all."""
@@ -266,16 +283,11 @@ class AreaEntities:
                 for each in timers
                 if each.after
             ]
-            is_volatile = entity.now is not None and (paths or is_restless)
-            plan.objects += [
-                replace(
-                    undo,
-                    volatile=paths if is_volatile else None,
-                    newest=entity.changes[0].key if is_volatile else (),
-                    remark="; ".join(remarks),
-                ),
-                *timers,
-            ]
+            undo = replace(undo, remark="; ".join(remarks))
+            keeps_changing = bool(paths) or is_restless
+            if entity.now is not None and keeps_changing:
+                undo = replace(undo, volatile=paths, newest=entity.changes[0].key)
+            plan.objects += [undo, *timers]
             plan.undone += [[change] for change in entity.changes]
         plan.notes += transient_notes(
             history.declarations, {each.last.kind for each in self._chosen.values()}

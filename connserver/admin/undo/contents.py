@@ -23,41 +23,71 @@ EARLIEST_TIMESTAMP: Final = 1e9
 
 def describe_entity(undo: ObjectUndo, exchanges: list[Change], masking: Masking) -> list[str]:
     """Return remarks on where an entity is, what it holds, and what its reversal duplicates or destroys."""
-    kind, state = undo.image.kind, undo.after or undo.before or {}
+    return [
+        *_describe_state(undo, masking),
+        *_describe_amounts(undo.image.kind, exchanges, masking),
+        *_describe_refunds(undo, exchanges),
+    ]
 
-    def game_fields(fields: Fields | None) -> Fields:
-        visible = masking.apply(kind, fields or {})
-        return {name: value for name, value in visible.items() if name not in SERVER_FIELDS and value != MASK}
 
+def _game_fields(kind: str, fields: Fields | None, masking: Masking) -> Fields:
+    visible = masking.apply(kind, fields or {})
+    return {name: value for name, value in visible.items() if name not in SERVER_FIELDS and value != MASK}
+
+
+def _describe_state(undo: ObjectUndo, masking: Masking) -> Iterator[str]:
+    state = undo.after or undo.before or {}
     where = f"({state['spawn_x']:g}, {state['spawn_y']:g})"
     if (elevation := state.get(SPAWN_ELEVATION)) is not None:
         where += f" at elevation {elevation:g}"
-    held = ", ".join(f"{name} {format_value(value)}" for name, value in game_fields(state).items())
-    if undo.before is not None and undo.after is not None:
-        remarks = [f"spawned at {where}"]
+    fields = _game_fields(undo.image.kind, state, masking)
+    contents = ", ".join(f"{name} {format_value(value)}" for name, value in fields.items())
+    if undo.before is None:
+        yield f"returns to {where} with {contents}" if contents else f"returns to {where}"
+    elif undo.after is None:
+        yield f"was spawned at {where}"
+        if contents:
+            yield f"is removed with {contents}"
     else:
-        verb = "returns to" if undo.before is None else "was spawned at"
-        remarks = [f"{verb} {where}" + (f" with {held}" if held and undo.before is None else "")]
-        remarks += [f"is removed with {held}"] if held and undo.after is None else []
-    taken: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))  # by label and user
+        yield f"spawned at {where}"
+
+
+def _describe_amounts(kind: str, exchanges: list[Change], masking: Masking) -> Iterator[str]:
+    """Players keep what they took from a chest that is refilled, and lose what they put into it."""
+    # By label and user. An amount that was put in is negative.
+    taken: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))
     for change in reversed(exchanges):
         is_update = change.before is not None and change.after is not None
-        user = "an undo" if change.called == "undo" else change.user or "the server"
         for sign, image in ((1, change.before), (-1, change.after)):
-            for label, amount in _amounts(game_fields(fields_of(image)), with_strings=is_update):
-                taken[label][user] += sign * amount
-    for sign, words in ((1, "DUPLICATES {}, taken by {}"), (-1, "DESTROYS {}, put in by {}")):
-        totals = {label: total for label in taken if (total := sign * sum(taken[label].values())) > 0}
-        users = {user: None for label in totals for user, each in taken[label].items() if sign * each > 0}
-        if totals:
-            items = ", ".join(f"{total:g} {label}" for label, total in totals.items())
-            remarks.append(words.format(items, ", ".join(users)))
-    for change in (each for each in exchanges if each.called != "undo"):
+            fields = _game_fields(kind, fields_of(image), masking)
+            for label, amount in _amounts(fields, with_strings=is_update):
+                taken[label][_author(change)] += sign * amount
+    for sign, template in ((1, "DUPLICATES {}, taken by {}"), (-1, "DESTROYS {}, put in by {}")):
+        items = []
+        users: list[str] = []
+        for label, by_user in taken.items():
+            total = sign * sum(by_user.values())
+            if total > 0:
+                items.append(f"{total:g} {label}")
+                users += [user for user, amount in by_user.items() if sign * amount > 0]
+        if items:
+            yield template.format(", ".join(items), ", ".join(dict.fromkeys(users)))
+
+
+def _describe_refunds(undo: ObjectUndo, exchanges: list[Change]) -> Iterator[str]:
+    for change in exchanges:
+        if change.called == "undo":
+            continue
         if undo.before is None and change.after is None:
-            remarks.append(f"{change.user or 'the server'} keeps what its removal gave")
+            yield f"{_author(change)} keeps what its removal gave"
         elif undo.after is None and change.before is None:
-            remarks.append(f"{change.user or 'the server'} gets no refund for it")
-    return remarks
+            yield f"{_author(change)} gets no refund for it"
+
+
+def _author(change: Change) -> str:
+    if change.called == "undo":
+        return "an undo"
+    return change.user or "the server"
 
 
 def _amounts(fields: Fields, *, with_strings: bool, prefix: str = "") -> Iterator[tuple[str, float]]:
@@ -74,8 +104,10 @@ def _amounts(fields: Fields, *, with_strings: bool, prefix: str = "") -> Iterato
 
 def strings_in(value: Any) -> Iterator[str | bytes]:
     """Yield the non-empty strings in a value, apart from the keys of maps."""
-    if isinstance(value, dict | list):
-        for item in value.values() if isinstance(value, dict) else value:
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for item in value:
             yield from strings_in(item)
     elif isinstance(value, str | bytes) and value:
         yield value

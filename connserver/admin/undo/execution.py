@@ -54,16 +54,9 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
-    # Counters merge with any later change, so no object would notice that they are reversed a second time.
-    if any(
-        UUID(bytes=each.action) not in plan.known_undos and each.state != "refused"
-        for each in list_undos(admin)
-    ):
-        raise ClusterError(
-            "nothing was undone, because another undo has run in the meantime; run the command again"
-        )
-    # Otherwise an entity could have reached one group with the stamp of a payment that another has yet to
-    # archive.
+    _refuse_after_other_undo(admin, plan)
+    # Entities need a consistent snapshot: one could have reached a group with the stamp of a payment that
+    # another group has yet to archive.
     has_entities = any(each.entity for each in plan.objects)
     with open_history(admin, consistent=has_entities) as history:
         _check_still_valid(history, plan)
@@ -100,6 +93,16 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         )
         raise
     return undo
+
+
+def _refuse_after_other_undo(admin: Admin, plan: Plan) -> None:
+    """Counters merge with any later change, so no object would notice that two operators reverse it twice."""
+    for undo in list_undos(admin):
+        is_new = UUID(bytes=undo.action) not in plan.known_undos
+        if is_new and undo.state != "refused":
+            raise ClusterError(
+                "nothing was undone, because another undo has run in the meantime; run the command again"
+            )
 
 
 def list_undos(admin: Admin) -> list[UndoState]:
@@ -207,18 +210,20 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
             volatile=volatile,
         )
     if entity and present is None and target is not None:
+        # A removed entity returns. It needs the fields about its zone, which the plan has left out.
         target = {**target, **{field: fields[field] for field in ZONE_FIELDS}}
     context: dict[str, object] = {}
     if present is not None and target is not None:
         differing = {field for field in {**present, **target} if present.get(field) != target.get(field)}
         # Counters and tiles can be adjusted whatever else changes, so they need no context.
-        if not is_chunk(image.kind, fields) and (
-            rules.has_timer or other_differences(present, target, rules)
-        ):
+        if is_chunk(image.kind, fields):
+            needs_context = False
+        else:
+            needs_context = rules.has_timer or bool(other_differences(present, target, rules))
+        if needs_context:
             context = context_of(present, differing)
-        present, target = (
-            {key: state[key] for key in state if key in differing} for state in (present, target)
-        )
+        present = {key: value for key, value in present.items() if key in differing}
+        target = {key: value for key, value in target.items() if key in differing}
     return Reversal(
         oid=image.oid,
         kind=image.kind,

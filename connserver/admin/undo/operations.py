@@ -47,15 +47,16 @@ def prepare_undo(
     from connserver.admin.undo.selection import plan_action, plan_user
 
     options = Options(
-        frozenset(excluded),
-        include_payments,
-        include_protected,
-        frozenset(counters),
-        write_off,
+        excluded=frozenset(excluded),
+        include_payments=include_payments,
+        include_protected=include_protected,
+        counters=frozenset(counters),
+        write_off=write_off,
         spared=frozenset(parse_oid(oid) for oid in spared),
     )
     if area is not None:
-        if since is None or user or action or excluded or counters or write_off:
+        has_options_for_actions = any((user, action, excluded, counters, write_off))
+        if since is None or has_options_for_actions:
             raise ValueError("an area needs `since`, and takes no user, action, counter or write-off")
         request = DescribeArea(group=0, world=world, map=map, instance=instance, corners=parse_area(area))
         with admin.retrying() as retrying:

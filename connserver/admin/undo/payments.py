@@ -78,7 +78,9 @@ def has_new_payment(history: HistoryReader, actions: Collection[UUID], known: se
 def _trace(
     history: HistoryReader, actions: Collection[UUID], runs_per_query: int, known: set[UUID]
 ) -> set[UUID]:
-    seen, unseen = set(actions), set(actions) - known
+    """Follow timers back to the actions that set them, and then forward from the payments among those."""
+    seen = set(actions)
+    unseen = set(actions) - known
     started_by: dict[UUID, list[UUID]] = {}
     for _ in range(MAX_QUERIES):
         if not unseen:

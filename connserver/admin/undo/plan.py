@@ -169,11 +169,16 @@ def plan_undo(
 
     `ignored` are the undos and the undone actions, and `restores` the restores of areas that are in effect.
     """
-    relevant = (_with_defaults(row, declarations) for row in changes if _can_be_undone(row))
-    actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
-    actions = [rows for rows in actions if not only_creates_avatar([row.recorded or row for row in rows])]
+    relevant = filter(None, (_with_defaults(row, declarations) for row in changes if _can_be_undone(row)))
+    actions = [list(rows) for _, rows in groupby(relevant, lambda row: row.action)]
+    actions = [rows for rows in actions if not only_creates_avatar(_as_recorded(rows))]
     add_timer_targets(actions, past)
     return _Planner(past, declarations, options, payments, unfinished, ignored, restores).plan(actions)
+
+
+def _as_recorded(rows: Iterable[Change]) -> list[Change]:
+    """Return the rows as the history has them, before `Ties` left out their spent timers."""
+    return [row.recorded or row for row in rows]
 
 
 def _can_be_undone(row: Change) -> bool:
@@ -192,8 +197,11 @@ def is_own(image: Image | None, name: str) -> bool:
     """Whether an object is the user with this login name, or one of that user's avatars."""
     if image is None or not name:
         return False
-    user, fields = named_id("user", name), fields_of(image) or {}
-    return image.oid == user or (is_avatar_state(fields) and fields["user"] == format_oid(user))
+    user = named_id("user", name)
+    if image.oid == user:
+        return True
+    fields = fields_of(image) or {}
+    return is_avatar_state(fields) and fields["user"] == format_oid(user)
 
 
 def volatile_paths(undo: ObjectUndo, changes: Iterable[Change]) -> tuple[Path, ...]:
@@ -224,9 +232,14 @@ def _target_of(row: Change) -> int:
     return row.binds or int(timer_of(row).get("target", 0))
 
 
+def _object_of(row: Change) -> int:
+    """Return the object that a row changes. A timer counts as a part of its object."""
+    return _target_of(row) or row.oid
+
+
 def _without_objects(rows: list[Change], oids: Collection[int]) -> list[Change]:
     """Leave out the changes of some objects and of their timers."""
-    return [row for row in rows if (_target_of(row) or row.oid) not in oids]
+    return [row for row in rows if _object_of(row) not in oids]
 
 
 def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
@@ -234,12 +247,16 @@ def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
 
     Named objects are created when they are first needed, so an undo never deletes them.
     """
+    if row.before is not None or row.after is None:
+        return row  # not a creation
     after = fields_of(row.after) or {}
-    if row.before is not None or row.after is None or NAME not in after or row.kind not in declarations.kinds:
+    if NAME not in after or row.kind not in declarations.kinds:
         return row
     defaults = declarations.defaults(row.kind)
     before = {name: defaults.get(name, value) for name, value in after.items()}
-    return None if before == after else replace(row, before=replace_image(row.after, data=packb(before)))
+    if before == after:
+        return None
+    return replace(row, before=replace_image(row.after, data=packb(before)))
 
 
 def is_empty(row: Change) -> bool:
@@ -318,19 +335,24 @@ class _Planner:
         """Reverse an action if possible. Newer actions on the same objects must have been considered."""
         skipped = {row.oid for row in rows if self._declarations.undo_policy(row.kind) == "skip"}
         reversible = _without_objects(rows, skipped)
-        left = [row for row in rows if (_target_of(row) or row.oid) in skipped]
-        if (kept := self._protection(rows, reversible)) is None:
-            refusal = self._reverse(rows, reversible)
-            while refusal is not None and refusal.kept.can_write_off and self._options.write_off:
-                reversible, left = [*refusal.rest], [*left, *refusal.left]
-                refusal = self._reverse(rows, reversible)
-            kept = refusal.kept if refusal else None
-        if kept is not None:
-            self._plan.stays.append(replace(kept, changes=[row.recorded or row for row in rows]))
+        if kept := self._protection(rows, reversible):
+            self._keep(kept)
             return
-        self._plan.skipped += [row for row in left if not is_empty(row)]
-        if changed := [row.recorded or row for row in reversible if row.recorded or not is_empty(row)]:
+        left_alone = [row for row in rows if _object_of(row) in skipped]
+        while refusal := self._reverse(rows, reversible):
+            if not (self._options.write_off and refusal.kept.can_write_off):
+                self._keep(refusal.kept)
+                return
+            # A thief has spent the loot, for example. Try again without taking it back from the thief.
+            reversible = list(refusal.rest)
+            left_alone += refusal.left
+        self._plan.skipped += [row for row in left_alone if not is_empty(row)]
+        changed = _as_recorded(row for row in reversible if row.recorded or not is_empty(row))
+        if changed:
             self._plan.undone.append(changed)
+
+    def _keep(self, kept: KeptAction) -> None:
+        self._plan.stays.append(replace(kept, changes=_as_recorded(kept.changes)))
 
     def _protection(self, rows: list[Change], reversible: list[Change]) -> KeptAction | None:
         """Return why an action must be kept regardless of later changes to its objects, or None."""
@@ -343,12 +365,13 @@ class _Planner:
             return KeptAction(rows, "erased", "deleted a user, which is final")
         if action in self._payments.actions and (kept := self._kept_payment(rows)):
             return kept
-        for row in () if self._options.include_protected else rows:
-            if self._declarations.undo_policy(row.kind) == "protect":
-                return KeptAction(
-                    rows, "protected", f"changed {title(row.after or row.before)}, which is protected"
-                )
-        return KeptAction(rows, "conflict", UNFINISHED) if action in self._unfinished else None
+        protected = [row for row in rows if self._declarations.undo_policy(row.kind) == "protect"]
+        if protected and not self._options.include_protected:
+            name = title(protected[0].after or protected[0].before)
+            return KeptAction(rows, "protected", f"changed {name}, which is protected")
+        if action in self._unfinished:
+            return KeptAction(rows, "conflict", UNFINISHED)
+        return None
 
     def _kept_payment(self, rows: list[Change]) -> KeptAction | None:
         if not self._options.include_payments:
@@ -365,7 +388,8 @@ class _Planner:
         rows = _net_changes(reversible)
         own = {row.oid for row in rows if row.after and is_own(row.before, self._options.user or row.user)}
         # The user's own objects come last, because a write-off helps only if nothing else conflicts.
-        rows.sort(key=lambda row: (_target_of(row) or row.oid) in own)
+        rows.sort(key=lambda row: _object_of(row) in own)
+        # These are copies, so that a conflict in one object leaves all of them as they were.
         updated = {row.oid: replace(self._track(row.oid, row.before or row.after)) for row in rows}
         timers = {row.oid: target for row in (*rows, *reversible) if (target := _target_of(row))}
         for row in rows:
@@ -392,17 +416,21 @@ class _Planner:
 
         It can if it is the user's own, if its tiles were rebuilt, or if the user's entity is gone already.
         """
-        holder = _target_of(row) or row.oid
+        holder = _object_of(row)
         rest = _without_objects(reversible, [holder])
-        left = [each for each in reversible if (_target_of(each) or each.oid) == holder]
+        left = [each for each in reversible if _object_of(each) == holder]
         if isinstance(conflict, TilesChanged) and row.after is not None:
             removed = (each for each in rest if each.after is None and each.oid not in self._spawned)
             if any(is_entity_state(fields_of(each.before)) for each in removed):
                 return _Refusal(kept)  # an entity would return inside what was built
             rebuilt, others = split_tiles(row, conflict.tiles)
-            rest, left = (rest if is_bookkeeping(others) else [*rest, others]), [rebuilt]
-        elif holder not in own and not (holder in self._spawned and self._track(holder).state is None):
-            return _Refusal(kept)
+            left = [rebuilt]
+            if not is_bookkeeping(others):
+                rest.append(others)
+        elif holder not in own:
+            is_gone = holder in self._spawned and self._track(holder).state is None
+            if not is_gone:
+                return _Refusal(kept)
         helps = any(each.kind != TIMER and not is_empty(each) for each in _without_objects(rest, own))
         return _Refusal(replace(kept, is_forgivable=True, can_write_off=helps), rest, left)
 
@@ -417,7 +445,8 @@ class _Planner:
         schemas = {image.schema for image in (row.before, row.after, tracked.image) if image is not None}
         if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
-        if schemas != {1} and self._was_rolled_back_since(row):
+        has_migrations = schemas != {1}
+        if has_migrations and self._was_rolled_back_since(row):
             raise Conflict("was stored by a version of its plugin that was rolled back")
         before, after = self._fields(row.before), self._fields(row.after)
         if is_chunk(row.kind, after or before):
@@ -435,19 +464,29 @@ class _Planner:
         rules = self._rules(row.kind, has_timer=row.oid in timers.values())
         later_timers = self._timers_set_after(row, tracked.timers - timers.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
-        added = (with_timers({}, later_timers) or {}).keys()
-        tracked.state = state and {name: value for name, value in state.items() if name not in added}
-        try:
-            tracked.before_payments = [
-                (
-                    payment,
-                    reversed_in(state, after, before, rules) if row.position < payment.position else state,
-                )
-                for payment, state in tracked.before_payments
-                if payment.action not in self._undone and payment.action != row.action
-            ]
-        except Conflict as conflict:
-            raise Conflict(f"{conflict}, apart from what was paid for later", conflict.counters) from None
+        timer_keys = with_timers({}, later_timers) or {}  # they were added only to detect conflicts
+        if state:
+            state = {name: value for name, value in state.items() if name not in timer_keys}
+        tracked.state = state
+        self._reverse_before_payments(row, tracked, rules)
+
+    def _reverse_before_payments(self, row: Change, tracked: _Tracked, rules: MergeRules) -> None:
+        """Raise Conflict unless the row could also have been reversed just before each later payment.
+
+        A cheater who has spent the cheated gold and then bought more must keep what was paid for.
+        """
+        states = []
+        for payment, state in tracked.before_payments:
+            if payment.action in self._undone or payment.action == row.action:
+                continue  # --include-payments reverses this payment too
+            if row.position < payment.position:
+                try:
+                    state = reversed_in(state, self._fields(row.after), self._fields(row.before), rules)
+                except Conflict as conflict:
+                    reason = f"{conflict}, apart from what was paid for later"
+                    raise Conflict(reason, conflict.counters) from None
+            states.append((payment, state))
+        tracked.before_payments = states
 
     def _was_rolled_back_since(self, row: Change) -> bool:
         """Whether an object has left its schema downwards, after which that number can mean another unit."""
@@ -491,17 +530,22 @@ class _Planner:
                 )
 
     def _check_owner(self, before: Fields | None, after: Fields | None) -> None:
-        owner = (before or {}).get("owner")
-        if owner and owner != (after or {}).get("owner") and self._past.image(parse_oid(owner)) is None:
+        former_owner = (before or {}).get("owner")
+        new_owner = (after or {}).get("owner")
+        if not former_owner or former_owner == new_owner:
+            return
+        if self._past.image(parse_oid(former_owner)) is None:
             raise Conflict("would return to a deleted user, and be deleted too")
 
     def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
-        if before is None or after is None:
-            fields, event = after or before or {}, "spawned" if after else "removed"
-            if is_avatar_state(fields):
-                raise Conflict(f"was {event}, which is final for an avatar")
-            if fields["spawn_point"]:
-                raise Conflict(f"was {event}, which is final for the entity of a spawn point")
+        if before is not None and after is not None:
+            return
+        fields = after or before or {}
+        event = "spawned" if after else "removed"
+        if is_avatar_state(fields):
+            raise Conflict(f"was {event}, which is final for an avatar")
+        if fields["spawn_point"]:
+            raise Conflict(f"was {event}, which is final for the entity of a spawn point")
 
     def _timers_set_after(self, row: Change, timers: Iterable[int]) -> dict[str, Any]:
         """Map the names of these timers to their arguments, if an action that stays set them after `row`."""
@@ -534,7 +578,8 @@ class _Planner:
 
     def _state_before(self, payment: Change) -> Fields | None:
         """Return an object's state before a payment, without the actions that were undone since."""
-        state, rules = self._fields(payment.before), self._rules(payment.kind)
+        state = self._fields(payment.before)
+        rules = self._rules(payment.kind)
         for row in self._payments.withdrawn.get((payment.oid, payment.action), ()):
             row = _with_defaults(row, self._declarations) or replace(row, before=row.after)
             with suppress(Conflict):  # that undo took from the payment, or the history has a gap
@@ -617,8 +662,13 @@ def transient_notes(declarations: Declarations, kinds: Collection[str]) -> list[
 
 def _removed_erased_data(row: Change) -> bool:
     """Whether reversing a change would put the placeholders of an erasure into the object."""
-    before, after = (b"" if image is None else image.data or b"" for image in (row.before, row.after))
-    return before.count(MARK) > after.count(MARK)
+    return _count_placeholders(row.before) > _count_placeholders(row.after)
+
+
+def _count_placeholders(image: Image | None) -> int:
+    if image is None or image.data is None:
+        return 0
+    return image.data.count(MARK)
 
 
 def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
@@ -633,7 +683,9 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
         for target in by_target.keys() - {row.oid for row in rows}:
             timers_by_target.setdefault(target, []).append((by_target[target], rows))
     for target, timers in timers_by_target.items():
-        state, newer = past.image(target), past.changes(target)
+        # Walk back from the present state to that at each change of a timer.
+        state = past.image(target)
+        newer = past.changes(target)
         change = next(newer, None)
         for timer_change, rows in sorted(timers, key=lambda pair: pair[0].position, reverse=True):
             while change is not None and change.position > timer_change.position:

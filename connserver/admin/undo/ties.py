@@ -42,11 +42,12 @@ class Ties:
         self._chosen = chosen
         self._found = found
         self._options = options
-        self._rows: dict[UUID, list[Change]] = defaultdict(list)
+        self._rows: dict[UUID, list[Change]] = {}
+        """The changes of each action that the plan considers."""
         for change in changes:
-            self._rows[change.action].append(change)
-        self._rows = dict(self._rows)
+            self._rows.setdefault(change.action, []).append(change)
         self._links = {link for link in found.links if self._is_tie(link)}
+        """The links that still tie two actions together."""
         self._links_of: dict[UUID, list[Link]] = defaultdict(list)
         for link in found.links:
             self._links_of[link.cause].append(link)
@@ -57,14 +58,15 @@ class Ties:
             if action in self._rows
         }
         self._held: set[UUID] = set()
+        """The actions that stay only because they are tied to another one that does."""
         self._joins = {action for action, rows in self._rows.items() if only_creates_avatar(rows)}
         self._stays |= {action: KeptAction(self._rows[action], "conflict", "") for action in self._joins}
-        self._own = {
-            oid for oid in {timer_of(row).get("target", 0) for row in changes} if oid and self._is_users(oid)
-        }
+        timer_targets = {timer_of(row).get("target", 0) for row in changes} - {0}
+        self._own = {oid for oid in timer_targets if self._is_users(oid)}
+        """The user's object and avatars, as far as the changes include their timers."""
 
     def _is_tie(self, link: Link) -> bool:
-        """An ender that is not reversed leaves its timer to the ordinary rules, unless that was an undo."""
+        """Whether the plan considers the later action of a link, or an earlier undo has reversed its root."""
         is_undone = self._found.roots[link.cause] not in self._rows
         return link.action in self._rows or is_undone
 
@@ -80,10 +82,10 @@ class Ties:
             # An action's first reason is the one that the operator can act on.
             for kept in plan.stays:
                 self._stays.setdefault(kept.changes[0].action, kept)
-            known = len(self._stays), len(self._links)
+            sizes_before = len(self._stays), len(self._links)
             self._hold_tied()
-            if known == (len(self._stays), len(self._links)):
-                break
+            if sizes_before == (len(self._stays), len(self._links)):
+                break  # nothing more was held back or untied
         players = self._players_actions()
         stays = (self._stays[kept.changes[0].action] for kept in plan.stays)
         plan.stays = [kept for kept in stays if kept.changes[0].action in players and self._is_listed(kept)]
@@ -97,28 +99,36 @@ class Ties:
     # --- spent timers ---
 
     def _changes(self) -> list[Change]:
-        settings, endings = {link.setting for link in self._links}, {link.ending for link in self._links}
-        changes = []
-        for action, rows in sorted(self._rows.items()):
+        """Return the changes for the planner, without the spent timers."""
+        settings = {link.setting for link in self._links}
+        endings = {link.ending for link in self._links}
+        changes: list[Change] = []
+        for _, rows in sorted(self._rows.items()):
             for row in rows:
-                target, following = timer_of(row).get("target", 0), self._found.continued.get(row.key)
-                if self._is_gone(target or row.oid):
-                    changes.append(replace(row, before=None, after=None, recorded=row))
-                elif target and (row.key in settings or row.key in endings or following):
-                    is_private = target in self._own or target in self._found.created
-                    changes.append(
-                        replace(
-                            row,
-                            before=None if row.key in endings else row.before,
-                            after=None if row.key in settings or following else row.after,
-                            recorded=row,
-                            binds=0 if is_private else target,
-                        )
-                    )
-                    changes += [replace(following, action=action, user=row.user)] if following else []
-                else:
-                    changes.append(row)
+                changes += self._without_spent(
+                    row, sets_spent=row.key in settings, ends_spent=row.key in endings
+                )
         return changes
+
+    def _without_spent(self, row: Change, *, sets_spent: bool, ends_spent: bool) -> list[Change]:
+        target = timer_of(row).get("target", 0)
+        if self._is_gone(target or row.oid):
+            return [replace(row, before=None, after=None, recorded=row)]
+        if not target:
+            return [row]
+        successor = self._found.continued.get(row.key)
+        if not (sets_spent or ends_spent or successor):
+            return [row]
+        is_private = target in self._own or target in self._found.created
+        trimmed = replace(row, recorded=row, binds=0 if is_private else target)
+        if ends_spent:
+            trimmed = replace(trimmed, before=None)
+        if sets_spent or successor:
+            trimmed = replace(trimmed, after=None)
+        if successor is None:
+            return [trimmed]
+        # The timer has only set itself again since, so this action counts as having set the pending one.
+        return [trimmed, replace(successor, action=row.action, user=row.user)]
 
     def _is_gone(self, oid: int) -> bool:
         """Whether an earlier undo has removed an object that had acted since that undo was planned."""
@@ -130,12 +140,15 @@ class Ties:
     def _hold_tied(self) -> None:
         pending = list(self._stays)
         while pending:
-            kept = self._stays[action := pending.pop()]
+            action = pending.pop()
+            kept = self._stays[action]
             for link in self._links_of[action]:
                 other = link.action if link.cause == action else link.cause
-                if link not in self._links or other in self._stays or other not in self._rows:
+                is_undecided = other in self._rows and other not in self._stays
+                if link not in self._links or not is_undecided:
                     continue
-                if link.cause == action and other in self._chosen and link.setting:
+                has_set_timer = link.cause == action and bool(link.setting)
+                if has_set_timer and other in self._chosen:
                     self._untie(link)
                 elif reason := self._reason_to_hold(link, other, kept):
                     self._held.add(other)
@@ -152,15 +165,19 @@ class Ties:
         """Let chosen actions be reversed without the one before them, which restores its timer."""
         pending = [first]
         while pending:
-            self._links.discard(link := pending.pop())
+            link = pending.pop()
+            self._links.discard(link)
             following = (each for each in self._links_of[link.action] if each.cause == link.action)
             pending += [each for each in following if each in self._links and each.action in self._chosen]
 
     def _reason_to_hold(self, link: Link, other: UUID, kept: KeptAction) -> str:
         """Say why an action must stay because the one at the other end of a link does, or return ""."""
-        if not link.setting:
-            is_needed = link.kind == "touch" or kept.cause != "conflict"
-            return "follows from an action that stays" if other == link.action and is_needed else ""
+        if not link.setting:  # the link is an entity, not a timer
+            if other != link.action:
+                return ""
+            if link.kind == "act" and kept.cause == "conflict":
+                return ""  # the spawn cannot be reversed, but the damage that the entity did still can
+            return "follows from an action that stays"
         if self._options.write_off and kept.is_forgivable and self._affects_others(other):
             return ""
         if other == link.action:
@@ -179,12 +196,12 @@ class Ties:
     def _is_listed(self, kept: KeptAction) -> bool:
         """Leave out what is merely held back and has changed nothing that the operator asked about."""
         action = kept.changes[0].action
-        root = None if action in self._chosen else self._stays.get(self._found.roots[action])
+        if action in self._chosen:
+            return action not in self._held or any(self._changed(action))
+        root = self._stays.get(self._found.roots[action])
         if root is not None and root.cause in ("payment", "purchase"):
             return False
-        if action not in self._held:
-            return True
-        return any(self._changed(action)) if action in self._chosen else self._is_damage(action)
+        return action not in self._held or self._is_damage(action)
 
     def _is_damage(self, action: UUID) -> bool:
         return self._affects_others(action, self._found.created)
@@ -194,8 +211,10 @@ class Ties:
         actions = {*self._chosen, *self._found.roots.values()}
         pending = list(actions)
         while pending:
-            for link in self._links_of[cause := pending.pop()]:
-                if link.cause == cause and link.kind in ("run", "act") and link.action not in actions:
+            cause = pending.pop()
+            for link in self._links_of[cause]:
+                is_consequence = link.cause == cause and link.kind in ("run", "act")
+                if is_consequence and link.action not in actions:
                     actions.add(link.action)
                     pending.append(link.action)
         return actions | {action for action in self._rows if self._is_damage(action)}
@@ -217,14 +236,17 @@ class Ties:
                 for row in self._rows.get(action, ()):
                     changes[row.oid].append(row)
         timers = (fields_of(each.image) or {} for each in plan.objects if each.image.oid in found.repeating)
-        restless = found.active.keys() | {timer["target"] for timer in timers}
+        self_changing = found.active.keys() | {timer["target"] for timer in timers}
 
         def marked(undo: ObjectUndo) -> ObjectUndo:
             oid = undo.image.oid
             if undo.image.kind == TIMER:
                 return replace(undo, volatile=()) if oid in found.repeating else undo
+            if undo.before is None:
+                return undo  # it does not exist now, so nothing changes it
             paths = volatile_paths(undo, changes.get(oid, ()))
-            if undo.before is None or not (paths or (undo.after is None and oid in restless)):
+            is_removed_while_active = undo.after is None and oid in self_changing
+            if not paths and not is_removed_while_active:
                 return undo
             return replace(undo, volatile=paths, newest=next(self._past.changes(oid)).key)
 

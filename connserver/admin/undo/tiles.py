@@ -46,6 +46,7 @@ class TileHistory:
         self._unread = past.changes(oid)
         self._next = next(self._unread, None)
         self._by_tile: dict[int, dict[str, list[Change]]] = {}
+        """By a tile's index and layer, the changes that have been read, newest first."""
         self._built: dict[int, list[tuple[Change, int]]] = {}
         """By `spot_of`, the spawns of blocking entities, each with its entity."""
         self._deletions: list[Change] = []
@@ -59,10 +60,12 @@ class TileHistory:
         chunk, different = after or before or {}, changed_tiles(after, present)
         self.check_room(row, present)
         reasons = {}
-        for tile, (_, new) in changed_tiles(before, after).items():
-            # Whatever has come and gone on a tile that is still bare is no reason to leave it so.
-            is_bare = not new and tile not in different
-            if reason := self._obstacle(row, spot_of(tile, self._has_floors), () if is_bare else tile[:1]):
+        for tile, (_, new_id) in changed_tiles(before, after).items():
+            layer, _ = tile
+            # A griefer removed a wall, and somebody built and removed a fence there. The wall can return.
+            is_still_bare = not new_id and tile not in different
+            layers = [] if is_still_bare else [layer]
+            if reason := self._obstacle(row, spot_of(tile, self._has_floors), layers):
                 reasons[tile] = reason
             elif tile in different and present is not None and after is not None:
                 reasons[tile] = f"has a different tile at {describe_tile(chunk, tile)} now"
@@ -74,7 +77,9 @@ class TileHistory:
         self._read_back_to(row)
         before, after = fields_of(row.before), fields_of(row.after)
         freed = [spot for oid, spot in blocked_only_in(before, after) if entity in (0, oid)]
-        different = changed_tiles(after, present) if freed else {}
+        if not freed:
+            return
+        different = changed_tiles(after, present)
         for spot in freed:
             layers = [tile[0] for tile in different if spot_of(tile, self._has_floors) == spot]
             if reason := self._obstacle(row, spot, layers):
@@ -87,30 +92,39 @@ class TileHistory:
             if kept := self._first_kept(self._by_tile.get(index, {}).get(layer, []), row):
                 return self._describe(describe_tile(chunk, (layer, index)), kept)
         for spawn, entity in reversed(self._built.get(spot, ())):
-            if spawn.position > row.position and spawn.action != row.action and self._exists(entity):
+            is_later_action = spawn.position > row.position and spawn.action != row.action
+            if is_later_action and self._exists(entity):
                 return self._describe(describe_tile(chunk, ("the entity at", index)), spawn)
         return ""
 
     def _read_back_to(self, row: Change) -> None:
-        while (change := self._next) is not None and change.position > row.position:
-            if change.after is None:
-                self._deletions.append(change)
-            elif not change.is_erased:
-                before, after = fields_of(change.before), fields_of(change.after)
-                for layer, index in changed_tiles(before, after):
-                    self._by_tile.setdefault(index, {}).setdefault(layer, []).append(change)
-                # The server reports each door that closes, but a spawn is part of its handler's action.
-                for entity, spot in blocked_only_in(after, before) if change.called != REPORTED else ():
-                    self._built.setdefault(spot, []).append((change, entity))
+        while self._next is not None and self._next.position > row.position:
+            self._index(self._next)
             self._next = next(self._unread, None)
 
+    def _index(self, change: Change) -> None:
+        if change.after is None:
+            self._deletions.append(change)
+            return
+        if change.is_erased:
+            return
+        before, after = fields_of(change.before), fields_of(change.after)
+        for layer, index in changed_tiles(before, after):
+            self._by_tile.setdefault(index, {}).setdefault(layer, []).append(change)
+        if change.called == REPORTED:
+            return  # the server reports each door that closes, but a spawn is part of its handler's action
+        for entity, spot in blocked_only_in(after, before):
+            self._built.setdefault(spot, []).append((change, entity))
+
     def _first_kept(self, changes: list[Change], row: Change) -> Change | None:
+        """Return the oldest change after `row` by another action that stays. `changes` are newest first."""
         while changes and self._is_undone(changes[-1].action):  # or toggling a tile would take quadratic time
             changes.pop()
-        later = (each for each in reversed(changes) if each.position > row.position)
-        return next(
-            (each for each in later if each.action != row.action and not self._is_undone(each.action)), None
-        )
+        for change in reversed(changes):
+            is_later_action = change.position > row.position and change.action != row.action
+            if is_later_action and not self._is_undone(change.action):
+                return change
+        return None
 
     def _describe(self, where: str, later: Change) -> str:
         return f"has a later change of {where} by {self._past.author_of(later) or 'the server'}"
@@ -132,10 +146,8 @@ def split_tiles(row: Change, tiles: Collection[Tile]) -> tuple[Change, Change]:
 def is_bookkeeping(row: Change) -> bool:
     """Whether a row only creates an empty chunk, or lists a blocking entity, whose removal unlists it."""
     before, after = fields_of(row.before) or {}, fields_of(row.after) or {}
-    return (
-        not row.is_erased
-        and is_chunk(row.kind, after)
-        and before.get("ground", b"") in (b"", after["ground"])
-        and before.get("changes", b"") == after["changes"]
-        and not blocked_only_in(before, after)
-    )
+    if row.is_erased or not is_chunk(row.kind, after):
+        return False
+    keeps_ground = before.get("ground", b"") in (b"", after["ground"])
+    keeps_tiles = before.get("changes", b"") == after["changes"]
+    return keeps_ground and keeps_tiles and not blocked_only_in(before, after)

@@ -141,7 +141,10 @@ def undo_command(
     """
     from connserver.admin.undo.summary import summarize
 
-    if [user, area, action].count(None) != 2 or (action is None) == (since is None):
+    selectors = [each for each in (user, area, action) if each is not None]
+    needs_since = action is None
+    has_since = since is not None
+    if len(selectors) != 1 or has_since != needs_since:
         raise click.UsageError(
             "specify --user NAME --since TIME, --area X1,Y1,X2,Y2 --since TIME, or --action ID"
         )
@@ -158,7 +161,8 @@ def undo_command(
             raise click.BadParameter(str(error), param_hint="--area") from None
     undo, action_id = None, None if action is None else str(action)
     with admin(context) as cluster:
-        user = user and choose_user(cluster, user, is_login=is_login, harms=True)
+        if user:
+            user = choose_user(cluster, user, is_login=is_login, harms=True)
         plan = prepare_undo(
             cluster,
             user=user,
@@ -181,10 +185,11 @@ def undo_command(
             print_plan(plan, write_off=write_off)
         if plan.objects and not dry_run:
             confirm("Restore this?" if area else "Undo this?", yes=yes)
-            known = len(plan.remaining)
+            printed_count = len(plan.remaining)  # the execution can add more
             undo = _run_audited(cluster, plan, {**context.params, "user": user})
-            for line in () if as_json else plan.remaining[known:]:
-                echo(line)
+            if not as_json:
+                for line in plan.remaining[printed_count:]:
+                    echo(line)
     if as_json:
         print_json(summarize(plan, undo))
     elif undo is not None:
@@ -270,4 +275,5 @@ def describe_result(plan: Plan, undo: UUID) -> str:
     counts["change" if plan.area else "action"] += len(plan.stays)
     kept = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
     undone = f"{counted(len(plan.undone), 'action')} undone" + (" in the area" if plan.area else "")
-    return f"partly reversed: {undone}, {f'{kept} kept' if kept else 'but more remains (see above)'}; {hint}"
+    remainder = f"{kept} kept" if kept else "but more remains (see above)"
+    return f"partly reversed: {undone}, {remainder}; {hint}"
