@@ -52,7 +52,9 @@ def copy_notice(config: ClusterConfig) -> str:
             f"This machine runs a copy of {config.cluster.name}, because {reason}. It sends no off-site "
             'backups, alerts or heartbeats. If it is production, write runs_as = "production" into local.toml'
         )
-    return reason and (
+    if not reason:
+        return ""
+    return (
         f"This machine may run a copy of {config.cluster.name}, because {reason}, but it uses production's "
         '[backup] and [alerts] as before the upgrade. Write runs_as = "copy" or "production" into local.toml'
     )
@@ -85,7 +87,7 @@ def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
         return Purpose.NONE  # the own data of a staging server or a developer
     if is_copy(config) or config.local.open_login:
         return Purpose.REHEARSAL
-    if config.local.runs_as or config.local.is_service or read_purpose(config) is Purpose.PRODUCTION:
+    if _claims_production(config) or read_purpose(config) is Purpose.PRODUCTION:
         return Purpose.PRODUCTION
     if origin is None:
         return Purpose.NONE
@@ -95,6 +97,11 @@ def _purpose_of(config: ClusterConfig, origin: Origin | None) -> Purpose:
         # If production is no service either, as in a container, a recovery looks just like a rehearsal.
         return Purpose.REHEARSAL if origin.is_service else Purpose.UNDECIDED
     return Purpose.REHEARSAL if _runs_beside(config, origin) else Purpose.NONE
+
+
+def _claims_production(config: ClusterConfig) -> bool:
+    """For a machine that is no copy: whether `runs_as` or a system service says that it is production."""
+    return bool(config.local.runs_as) or config.local.is_service
 
 
 def _runs_beside(config: ClusterConfig, origin: Origin) -> bool:
@@ -118,7 +125,7 @@ def _settled_purpose(config: ClusterConfig) -> Purpose:
         return purpose
     if is_copy(config):
         return Purpose.REHEARSAL
-    if config.local.runs_as or config.local.is_service:
+    if _claims_production(config):
         return Purpose.PRODUCTION
     return Purpose.REHEARSAL if config.local.open_login else Purpose.NONE
 
@@ -127,9 +134,12 @@ def enable_detection(config: ClusterConfig) -> None:
     """End a rehearsal or an exemption that is over. Call this before a start stores its settings."""
     if (purpose := _settled_purpose(config)) is not read_purpose(config):
         store_purpose(config, purpose)
-    if not config.local.open_login and not (_evidence(config) and _is_exempt(config)):
-        with suppress(OSError):  # a full disk must not prevent the start
-            replace_file(_folder(config) / DETECTION_FILE, "")
+    if config.local.open_login:
+        return  # a run of `dev` does not end an exemption
+    if _evidence(config) and _is_exempt(config):
+        return  # detection would end the backups and alerts that this machine sent before its upgrade
+    with suppress(OSError):  # a full disk must not prevent the start
+        replace_file(_folder(config) / DETECTION_FILE, "")
 
 
 def is_service(config: ClusterConfig) -> bool:
@@ -161,8 +171,12 @@ def _is_exempt(config: ClusterConfig) -> bool:
     folder = _folder(config)
     if os.path.lexists(folder / DETECTION_FILE) or read_purpose(config) is Purpose.REHEARSAL:
         return False
-    stored = (stored_settings(folder / node.name) for node in config.host_nodes)
-    return any(_sends(with_shared(config, text)) for each in stored if (text := each.text or each.file))
+    for node in config.host_nodes:
+        stored = stored_settings(folder / node.name)
+        text = stored.text or stored.file
+        if text and _sends(with_shared(config, text)):
+            return True
+    return False
 
 
 def _sends(config: ClusterConfig) -> bool:

@@ -117,7 +117,9 @@ def append_attachments(
         archive.writestr(ORIGIN, msgspec.json.encode(Origin.here(config, as_of)))
         if libraries := _libraries(config):
             archive.writestr(REQUIREMENTS, libraries)
-        for relative, path in _served_files(config, progress.say) if web_files else ():
+        if not web_files:
+            return 0
+        for relative, path in _served_files(config, progress.say):
             progress.show(f"adding web files: {count:,}")
             archive.write(path, WEB_PREFIX + relative.as_posix())
             count += 1
@@ -169,8 +171,11 @@ def _libraries(config: ClusterConfig) -> str:
             # With an option such as --index-url, the bare name could install a stranger's package.
             with suppress(ValueError):
                 for former in [Requirement(line.partition(" --")[0]) for line in lines]:
-                    if (name := canonicalize_name(former.name)) not in names and not former.url:
-                        libraries.append(f"{chosen.setdefault(name, former)}{FOR_VERSION}{digest}")
+                    name = canonicalize_name(former.name)
+                    if name in names or former.url:
+                        continue
+                    chosen.setdefault(name, former)
+                    libraries.append(f"{chosen[name]}{FOR_VERSION}{digest}")
     return "".join(f"{line}\n" for line in libraries)
 
 
@@ -178,7 +183,9 @@ def former_libraries(file: Path) -> dict[str, list[str]]:
     """The libraries that only stored plugin versions of a backup declare, by the version's digest."""
     listed: dict[str, list[str]] = {}
     with suppress(ConnServerError), open_attachments(file) as attachments:  # the restore reports damage
-        for line in attachments.requirements.decode(errors="replace").splitlines() if attachments else ():
+        if attachments is None:
+            return {}
+        for line in attachments.requirements.decode(errors="replace").splitlines():
             library, _, digest = line.partition(FOR_VERSION)
             if digest:
                 listed.setdefault(digest, []).append(library)
@@ -202,10 +209,15 @@ def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterato
             if parents and not real.is_dir():
                 if path := site.locate(relative):
                     yield relative, path
-            elif real.is_relative_to(root) and real not in parents:  # a link can lead to a parent
-                for child in () if site.private.classify_directory(real) else sorted(real.iterdir()):
-                    if not is_hidden(child.name) or (child.name == WELL_KNOWN and not parents):
-                        yield from walk(relative / child.name, (*parents, real))
+                return
+            if not real.is_relative_to(root) or real in parents:
+                return  # a link leads out of the directory, or back to a parent
+            if site.private.classify_directory(real):
+                return
+            for child in sorted(real.iterdir()):
+                is_well_known = child.name == WELL_KNOWN and not parents
+                if is_well_known or not is_hidden(child.name):
+                    yield from walk(relative / child.name, (*parents, real))
         except OSError as error:
             warn(f"Warning: the backup lacks {root / relative}: {error.strerror}.")
         except UnicodeEncodeError:

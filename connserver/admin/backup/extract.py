@@ -89,7 +89,9 @@ def _complete(file: Path, cluster_file: Path, progress: Progress) -> list[Path]:
         _mention_other_web_files(file, folders[layout.web], progress)
     _mention_former_libraries(file, progress)
     with ExitStack() as stack:
-        attachments = stack.enter_context(open_attachments(file)) if layout.web in missing else None
+        attachments = None
+        if layout.web in missing:
+            attachments = stack.enter_context(open_attachments(file))
         by_folder = {folders[path]: plugin for path, plugin in plugins.items()}
         return _write_folders(by_folder, folders[layout.web], attachments, progress)
 
@@ -121,7 +123,10 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
                 f"{cluster_file} does not exist, and {file} has no settings, because an earlier release "
                 "wrote it; copy the cluster's cluster.toml there, or select it with --cluster"
             )
-        text, notes = for_one_machine(attachments.settings) if adapt else (attachments.settings, [])
+        text = attachments.settings
+        notes: list[str] = []
+        if adapt:
+            text, notes = for_one_machine(text)
         layout, document = _Layout.of(text), tomlkit.parse(text).unwrap()
         plugins = _plugins(file, layout, progress) if layout.plugins else {}
         taken = {*layout.plugins, layout.web}
@@ -139,7 +144,8 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
             document["gateway"]["files"] = web
         written = _write_folders(by_folder, base / web, attachments, progress)
     base.mkdir(parents=True, exist_ok=True)
-    if attachments.requirements and not os.path.lexists(libraries := base / REQUIREMENTS):
+    libraries = base / REQUIREMENTS
+    if attachments.requirements and not os.path.lexists(libraries):
         _write_public(libraries, attachments.requirements)
         progress.say(f"Wrote the game's libraries to {libraries}; `cs-cluster install` installs them.")
         written.append(libraries)
@@ -208,9 +214,8 @@ def _is_vacant(folder: Path) -> bool:
     """Whether nothing is at this path, or an empty directory that can be replaced."""
     if not os.path.lexists(folder):
         return True
-    return (
-        folder.is_dir() and not system.is_link(folder) and not folder.is_mount() and not any(folder.iterdir())
-    )
+    is_plain_directory = folder.is_dir() and not system.is_link(folder) and not folder.is_mount()
+    return is_plain_directory and not any(folder.iterdir())
 
 
 @contextmanager

@@ -50,15 +50,17 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
     since = _start_of_window(catalog, config, now, window.hours)
     steps_since = _start_of_window(catalog, config, now, window.step_hours)
 
-    kept = {full.name for full in catalog.fulls[-config.keep :]}
-    kept |= _first_of_periods(catalog.fulls, config, config.every_hours, config.keep)
-    recent = [full for full in catalog.fulls if full.time >= since]
-    kept |= _first_of_periods(recent, config, DAY_HOURS, config.retained_days)
+    kept = _scheduled_fulls(catalog, config, since)
     # What a restore has replaced exists nowhere else, so it does not give way to a full disk.
     undo_since = _start_of_window(catalog, config, now, Window.of(config).hours)
-    marks = [mark for mark in catalog.marks if mark.time >= (undo_since if mark.label == RESTORE else since)]
+    marks = []
+    for mark in catalog.marks:
+        kept_since = undo_since if mark.label == RESTORE else since
+        if mark.time >= kept_since:
+            marks.append(mark)
     kept.update(mark.name for mark in marks)
 
+    # These moments must remain restorable: the steps in the window, those of the marks, and the newest.
     wanted = [moment for moment in catalog.moments if moment.end and moment.time >= since]
     wanted += filter(None, (catalog.find_moment(mark.time) for mark in marks))
     wanted += catalog.moments[-1:]
@@ -67,6 +69,7 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
     for chain, increments in catalog.chains.items():
         needed_from = _keep_bases(catalog, chain, wanted, kept)
         needed = [each for each in increments if each.last > needed_from or each.time >= since]
+        # Before `steps_since`, a merged file replaces the single steps that it covers.
         hourly = [each for each in needed if each.is_merged and each.time < steps_since]
         kept.update(each.name for each in (*hourly, *uncovered(needed, hourly)))
     kept.update(moment.full for moment in wanted if moment.end is None)
@@ -80,6 +83,15 @@ def expired(catalog: Catalog, config: BackupConfig, now: float, window: Window |
         mark.name for mark in catalog.marks if mark.label == RESTORE and mark.cluster_id in remaining_ids
     )
     return [entry.name for entry in catalog.entries if entry.name not in kept]
+
+
+def _scheduled_fulls(catalog: Catalog, config: BackupConfig, since: float) -> set[str]:
+    """Return the full backups that stay whether or not an increment needs them."""
+    newest = {full.name for full in catalog.fulls[-config.keep :]}
+    one_per_interval = _first_of_periods(catalog.fulls, config, config.every_hours, config.keep)
+    in_window = [full for full in catalog.fulls if full.time >= since]
+    one_per_day = _first_of_periods(in_window, config, DAY_HOURS, config.retained_days)
+    return newest | one_per_interval | one_per_day
 
 
 def _start_of_window(catalog: Catalog, config: BackupConfig, now: float, hours: int) -> float:

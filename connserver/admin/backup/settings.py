@@ -68,7 +68,9 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
     """
     document, notes = tomlkit.parse(text).unwrap(), []
     storage = document.get("storage", {})
-    if [storage.pop(key) for key in ("dsn", "dsn_file") if key in storage]:
+    if "dsn" in storage or "dsn_file" in storage:
+        storage.pop("dsn", None)
+        storage.pop("dsn_file", None)
         notes.append("the embedded PostgreSQL instead of the external one")
     if domain := document.pop("https", {}).get("domain"):
         notes.append(f"no domain instead of {domain}")

@@ -291,11 +291,14 @@ def dump_database(
         selection += [f"--exclude-table-data={tables[name]}" for name in HISTORY_TABLES if name in tables]
     password = parameters.pop("password", "")  # other users can see the arguments of a program
     arguments = ["-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)]
+    environment = dict(os.environ)
+    if password:
+        environment["PGPASSWORD"] = postgres.as_argument(password)
     with (
         _holding_segments(dsn, tables if history else {}) as segments,
         subprocess.Popen(
             [postgres.program(programs, "pg_dump"), *map(postgres.as_argument, [*arguments, *segments])],
-            env={**os.environ, **({"PGPASSWORD": postgres.as_argument(password)} if password else {})},
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=stream,
             stderr=subprocess.PIPE,

@@ -19,24 +19,31 @@ def release_orphaned_loans(admin: Admin) -> Iterator[OrphanedLoan]:
     cutoff = max(group.newest for group in _ask_all(admin, 0.0))
     if not cutoff:
         return
-    previous = None
-    for _ in attempts(admin.clock, RECALL_TIMEOUT_S):
-        groups = list(_ask_all(admin, cutoff))
-        hops = None if any(group.in_flight for group in groups) else [group.forwarded for group in groups]
-        # Two equal rounds prove that nothing was in flight between them.
-        if hops is not None and hops == previous:
-            break
-        previous = hops
-    else:
-        raise ClusterError(f"the groups have not delivered their messages within {RECALL_TIMEOUT_S:g} s")
+    _wait_until_delivered(admin, cutoff)
     for _ in attempts(admin.clock, RECALL_TIMEOUT_S):
         is_done = True
         for group in _ask_all(admin, cutoff, release=True):
-            is_done &= not (group.released or group.in_flight)
+            if group.released or group.in_flight:
+                is_done = False
             yield from group.released
         if is_done:
             return
     raise ClusterError(f"the groups have not released all objects within {RECALL_TIMEOUT_S:g} s")
+
+
+def _wait_until_delivered(admin: Admin, cutoff: float) -> None:
+    """Groups are asked one by one, so only two equal rounds prove that nothing was in flight between them."""
+    previous: list[int] | None = None
+    for _ in attempts(admin.clock, RECALL_TIMEOUT_S):
+        groups = list(_ask_all(admin, cutoff))
+        if any(group.in_flight for group in groups):
+            previous = None
+            continue
+        forwarded = [group.forwarded for group in groups]
+        if forwarded == previous:
+            return
+        previous = forwarded
+    raise ClusterError(f"the groups have not delivered their messages within {RECALL_TIMEOUT_S:g} s")
 
 
 def _ask_all(admin: Admin, cutoff: float, *, release: bool = False) -> Iterator[GroupLoans]:

@@ -158,12 +158,17 @@ def _choose_state(
         route_of(admin, group)  # refuses a group that does not exist
     decision = None
     may_discard_logs = node is None and not newest and not is_foreign
-    if may_discard_logs and (everything := survey.rewind_sources(from_archive=from_archive)):
-        decision = decide_for_cluster(admin, everything, from_archive=from_archive)
+    if may_discard_logs:
+        all_groups = survey.rewind_sources(from_archive=from_archive)
+        if all_groups:
+            decision = decide_for_cluster(admin, all_groups, from_archive=from_archive)
         if decision is not None and decision.rewinds:
-            return [each.source for each in everything if not groups or each.source.group in groups], decision
+            selected = [each.source for each in all_groups if not groups or each.source.group in groups]
+            return selected, decision
     sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
-    return sources, decision or decide_for_sources(admin, sources, newest=newest, is_foreign=is_foreign)
+    if decision is None:
+        decision = decide_for_sources(admin, sources, newest=newest, is_foreign=is_foreign)
+    return sources, decision
 
 
 def _release_loans(admin: Admin, result: Recovered, warn: Callable[[str], None]) -> Recovered:
@@ -201,7 +206,10 @@ def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
     groups, failures = [], []
     for source in sources:
         try:
-            era = source.above[0] if source.keeps_era else _begin_era(admin, source).era
+            if source.keeps_era:
+                era, _ = source.above
+            else:
+                era = _begin_era(admin, source).era
         except ClusterError as error:
             failures.append(f"group {source.group} has no new era: {error}")
             continue

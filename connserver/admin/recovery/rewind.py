@@ -53,7 +53,8 @@ def decide_for_cluster(
         return None
     moment = _describe_snapshot(world, sum(unarchived))
     has_stalled = max(unarchived) > MAX_UNARCHIVED_OPS or world.behind_s > MAX_BEHIND_S
-    if has_stalled and not from_archive and any(group.has_log for group in groups):
+    has_logs = any(group.has_log for group in groups)
+    if has_stalled and has_logs and not from_archive:
         return RewindDecision(
             explanation="The logs are kept, because the archive is far behind them. With --archive, all "
             f"groups are instead rolled back to {moment}."
@@ -80,8 +81,10 @@ def decide_for_sources(
         # The archive follows a group that is served, but may lack the end of any other log.
         served = {route.group for route in routes if route.state == "ready"}
         return RewindDecision(is_consistent=len(archived | served) == len(routes))
-    can_rewind = len(sources) == len(routes) and all(source.archive or not source.op for source in sources)
-    if can_rewind and world.complete_at and not newest:
+    covers_all_groups = len(sources) == len(routes)
+    uses_a_log = any(source.op and not source.archive for source in sources)
+    can_rewind = covers_all_groups and not uses_a_log and bool(world.complete_at)
+    if can_rewind and not newest:
         return _rewind_to(_describe_snapshot(world, 0))
     return RewindDecision(
         explanation=f"Calls between groups are incomplete: {'; '.join(map(_describe, incomplete))}."

@@ -54,10 +54,9 @@ class LogState:
 
     @property
     def has_lost_log(self) -> bool:
-        """Whether it had a log and has lost it, as every replica without a log in an era after the first
-        has.
-        """
-        return not self.has_log and (self.status not in FORMING or self.era > FIRST_ERA)
+        """Whether it had a log and has lost it. Only a group that forms in its first era never had one."""
+        is_new = self.status in FORMING and self.era <= FIRST_ERA
+        return not self.has_log and not is_new
 
     @property
     def is_complete(self) -> bool:
@@ -78,7 +77,10 @@ class LogState:
             return True
         if archive.era > self.era:
             return False
-        return archive.op <= self.commit or (self.log_view >= archive.view and archive.op <= self.head)
+        if archive.op <= self.commit:
+            return True
+        # The replica may have the archived entries without having learned that they were committed.
+        return self.log_view >= archive.view and archive.op <= self.head
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,16 +165,18 @@ def choose_source(
         named = _state_of(group, states, node)
         replaces_archive = named.is_complete and not named.fits(archive)
         return _from_log(group, named, archive, states, unreachable, replaces_archive=replaces_archive)
-    if not from_archive and unreachable and (not best.has_log or is_archive_ahead):
+    if from_archive:
+        return _from_archive(group, best, archive, states)
+    if best.has_log and not is_archive_ahead:
+        return _from_log(group, best, archive, states, unreachable)
+    if unreachable:
         era = max(archive.era, *(state.era for state in states))
         raise ClusterError(
             f"no reachable node has the log of group {group} in era {era}, but {_join(unreachable)} may have "
             f"it; start {'it' if len(unreachable) == 1 else 'them'} first, or continue from the archive with "
             "--archive"
         )
-    if from_archive or not best.has_log or is_archive_ahead:
-        return _from_archive(group, best, archive, states)
-    return _from_log(group, best, archive, states, unreachable)
+    return _from_archive(group, best, archive, states)
 
 
 def choose_rewind_source(
@@ -188,13 +192,16 @@ def choose_rewind_source(
         return None
     best = _best_log(states)
     has_log = best.has_log and best.fits(archive)
-    if has_log and (archive.era < best.era or archive.op < best.base):
+    ends_before_log = archive.era < best.era or archive.op < best.base
+    if has_log and ends_before_log:
         return None  # the database was emptied, or has gone back to an older state
     era, view = _above(archive, states)
     loss = "the changes after the last moment that all groups have in common are lost"
     # The rewind raises the archive's era, which supersedes the logs. A node may have cached the former one.
-    source = RecoverySource(group, best.node, True, archive.op, loss, (max(era, archive.era + 1), view))
-    return RewindSource(source, has_log, best.head - archive.op if has_log else 0)
+    era = max(era, archive.era + 1)
+    source = RecoverySource(group, best.node, archive=True, op=archive.op, loss=loss, above=(era, view))
+    unarchived = best.head - archive.op if has_log else 0
+    return RewindSource(source, has_log, unarchived)
 
 
 def _choose_with_foreign_archive(
@@ -212,7 +219,10 @@ def _choose_with_foreign_archive(
     best = max(with_log, key=lambda state: (state.is_complete, state.rank), default=None)
     if node is not None:
         best = _state_of(group, states, node)
-    if best is not None and (served or (best.is_complete and len(with_log) > len(replicas) // 2)):
+    has_majority = len(with_log) > len(replicas) // 2
+    has_complete_log = best is not None and best.is_complete
+    needs_no_new_era = served or (has_complete_log and has_majority)
+    if best is not None and needs_no_new_era:
         loss = "it keeps running, and is archived again"
         return RecoverySource(
             group=group,
@@ -238,7 +248,11 @@ def _choose_with_foreign_archive(
             f"{'it' if len(unreachable) == 1 else 'them'} first, or continue from the archive with --archive"
         )
     if best is not None and not archive.op:
-        return RecoverySource(group, best.node, False, 0, "it is new", (best.era, best.view), True)
+        # Both the log and the other cluster's archive of this group are empty.
+        above = best.era, best.view
+        return RecoverySource(
+            group, best.node, archive=False, op=0, loss="it is new", above=above, keeps_era=True
+        )
     return _from_archive(group, _best_log(states), archive, states)
 
 
@@ -262,9 +276,12 @@ def _refuse_healthy(
     majority = len(replicas) // 2 + 1
     with_log = [state.node for state in states if state.has_log and state.status != FOLLOWING]
     without_log = [state.node for state in states if state.has_lost_log]
-    if is_archive_ahead and (len(with_log) >= majority or not unreachable):
-        return  # otherwise the reachable nodes may only be behind
-    if len(with_log) >= majority:
+    has_majority = len(with_log) >= majority
+    # A minority whose logs end before the archive may only lag behind the nodes that cannot be reached.
+    may_only_lag = bool(unreachable) and not has_majority
+    if is_archive_ahead and not may_only_lag:
+        return
+    if has_majority:
         raise ClusterError(
             f"a majority of the nodes of group {group} has its log ({', '.join(with_log)}), so there is "
             "nothing to recover; if it is not served, `cs-cluster status` shows why"
@@ -308,27 +325,16 @@ def _from_log(
             f"the archive of group {group} (op {archive.op}, era {archive.era}) does not match the log of "
             f"{state.node} (op {state.head}, era {state.era}); continue from the archive with --archive"
         )
-    lacks_start = archive.op < state.base and not state.has_checkpoint
-    # In a new era, all workers drop their state, and only the checkpoint beside the chosen log stays valid.
-    if lacks_start and (saved := [other.node for other in states if other.has_checkpoint and other.has_log]):
-        raise ClusterError(
-            f"the archive cannot restore group {group}, and {state.node} has no checkpoint of it; bring "
-            f"PostgreSQL back, or run `cs-cluster recover {group} --from {saved[0]}`"
-        )
-    if lacks_start and any(other.is_loaded for other in states):
-        raise ClusterError(f"{describe_risk(group)}; bring PostgreSQL back, or wait for a checkpoint")
-    if lacks_start and not archive.error:
-        raise ClusterError(
-            f"the log of {state.node} begins after op {state.base} of group {group}, but the archive ends at "
-            f"op {archive.op}; restore a newer backup of PostgreSQL first"
-        )
+    if archive.op < state.base and not state.has_checkpoint:
+        _refuse_gap(group, state, archive, states)
     highest_commit = max(other.commit for other in states if other.era == state.era)
     loss = f"everything up to op {state.head} is kept"
     if highest_commit > state.head:
         loss += f"; {highest_commit - state.head} committed operations after it are LOST"
     else:
         others = [other.node for other in states if not other.has_log] + list(unreachable)
-        loss += f"; later operations are lost if {_join(others)} had committed any" if others else ""
+        if others:
+            loss += f"; later operations are lost if {_join(others)} had committed any"
     if archive.error:
         loss += f". The archive could not be compared ({archive.error})"
     era, view = _above(archive, states)
@@ -336,22 +342,50 @@ def _from_log(
         loss += f"; the archived data of era {archive.era}, up to op {archive.op}, is LOST"
         era += 1  # more than that of the log, although a majority may have it
     return RecoverySource(
-        group, state.node, False, state.head, loss, (era, view), replaces_archive=replaces_archive
+        group,
+        state.node,
+        archive=False,
+        op=state.head,
+        loss=loss,
+        above=(era, view),
+        replaces_archive=replaces_archive,
     )
 
 
-def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence[LogState]) -> RecoverySource:
-    if best.has_log and best.fits(archive) and not archive.error and archive.op < best.commit:
-        unarchived = best.commit - archive.op
-        raise _UnarchivedCommits(
-            f"{best.node} has {unarchived} committed operations of group {group} that are not in the "
-            f"archive; `cs-cluster recover {group} --from {best.node}` keeps them"
+def _refuse_gap(group: int, state: LogState, archive: Archive, states: Sequence[LogState]) -> None:
+    """Refuse a trimmed log without a checkpoint, whose beginning the archive is not known to have.
+
+    In a new era, all workers drop their state, and only the checkpoint beside the chosen log stays valid. The
+    log is accepted only if the archive cannot be read, and no other copy would be lost.
+    """
+    with_checkpoint = [other.node for other in states if other.has_checkpoint and other.has_log]
+    if with_checkpoint:
+        raise ClusterError(
+            f"the archive cannot restore group {group}, and {state.node} has no checkpoint of it; bring "
+            f"PostgreSQL back, or run `cs-cluster recover {group} --from {with_checkpoint[0]}`"
         )
+    if any(other.is_loaded for other in states):
+        raise ClusterError(f"{describe_risk(group)}; bring PostgreSQL back, or wait for a checkpoint")
+    if not archive.error:
+        raise ClusterError(
+            f"the log of {state.node} begins after op {state.base} of group {group}, but the archive ends at "
+            f"op {archive.op}; restore a newer backup of PostgreSQL first"
+        )
+
+
+def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence[LogState]) -> RecoverySource:
+    if archive.error and best.has_log:
+        raise ClusterError(f"the archive of group {group} cannot be read: {archive.error}")
     if archive.error:
         raise ClusterError(
             f"no reachable node has a log of group {group}, and the archive cannot be read: {archive.error}"
-            if not best.has_log
-            else f"the archive of group {group} cannot be read: {archive.error}"
+        )
+    has_usable_log = best.has_log and best.fits(archive)
+    unarchived = best.commit - archive.op
+    if has_usable_log and unarchived > 0:
+        raise _UnarchivedCommits(
+            f"{best.node} has {unarchived} committed operations of group {group} that are not in the "
+            f"archive; `cs-cluster recover {group} --from {best.node}` keeps them"
         )
     highest_commit = max((state.commit for state in states if state.era == archive.era), default=0)
     loss = f"everything up to op {archive.op} is kept; "
@@ -359,7 +393,9 @@ def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence
         loss += f"{highest_commit - archive.op} committed operations after it are LOST"
     else:
         loss += "later operations are lost, usually those of less than a second"
-    return RecoverySource(group, best.node, True, archive.op, loss, _above(archive, states))
+    return RecoverySource(
+        group, best.node, archive=True, op=archive.op, loss=loss, above=_above(archive, states)
+    )
 
 
 def _above(archive: Archive, states: Sequence[LogState]) -> tuple[int, int]:

@@ -85,10 +85,12 @@ class Survey:
                 break
         if not isinstance(archive, GroupArchive) or not archive.is_foreign:
             return None
-        if archive.living and not until(
-            self._admin.clock, lambda: self._has_owner_exited(group, node), OWNER_EXIT_TIMEOUT_S
-        ):
-            raise ClusterError(archive.living)
+        if archive.living:
+            has_exited = until(
+                self._admin.clock, lambda: self._has_owner_exited(group, node), OWNER_EXIT_TIMEOUT_S
+            )
+            if not has_exited:
+                raise ClusterError(archive.living)
         return archive.owner
 
     def choose_sources(
@@ -101,10 +103,11 @@ class Survey:
         status = self._admin.call(GetStatus())
         live = live_nodes(status)
         sources = []
+        may_skip_groups = not groups and not is_foreign
         for group in groups or range(len(status.groups)):
             replicas = route_of(self._admin, group).replicas
             served = status.groups[group].state == "ready"
-            if not groups and served and not is_foreign:
+            if served and may_skip_groups:
                 continue
             replicas, states, archive = self._find_copies(status.groups[group], replicas, live)
             try:
@@ -114,7 +117,7 @@ class Survey:
                     )
                 )
             except ClusterError as error:
-                if groups or is_foreign:
+                if not may_skip_groups:
                     raise
                 self._warn(f"group {group} is not changed: {error}")
         return sources
@@ -189,7 +192,6 @@ class Survey:
 
     def _has_owner_exited(self, group: int, node: str) -> bool:
         archive = self._read_archive(group, node)
-        # A failed query does not stop the recovery here: the takeover checks again in its transaction.
-        return isinstance(archive, ArchiveFailed) or (
-            isinstance(archive, GroupArchive) and not archive.living
-        )
+        if isinstance(archive, ArchiveFailed):
+            return True  # the takeover checks again in its transaction
+        return isinstance(archive, GroupArchive) and not archive.living

@@ -249,7 +249,8 @@ def _warnings(config: ClusterConfig, present: _Present, groups: int) -> Iterator
         )
     if groups < current_group_count(config):
         yield f"the game continues with only {counted(groups, 'group')}; `cs-cluster group grow` adds more"
-    if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) < KNOWN:
+    level = stored_feature_level(folder / node.name for node in config.host_nodes)
+    if level is not None and level < KNOWN:
         yield "this finishes the upgrade of ConnServer, so the previous release cannot run the game again"
     if present.views:
         yield f"your own SQL views are dropped, so save their definitions first: {', '.join(present.views)}"

@@ -122,8 +122,11 @@ class DeployedGame:
                 "is lost, first deploy with an empty machine in its place"
             )
         order = next((state.unfinished for state in states if state.unfinished), None)
-        ids = {state.cluster_id for state in states} - {"", order.cluster_id if order else ""}
-        if len(named) > len({*named}) or len(ids) > 1:
+        cluster_ids = {state.cluster_id for state in states if state.cluster_id}
+        if order is not None:
+            cluster_ids.discard(order.cluster_id)  # some machines may have switched to the restored data
+        is_named_twice = len(named) > len(set(named))
+        if is_named_twice or len(cluster_ids) > 1:
             raise ClusterError("these are not the machines of one cluster; name each of its machines once")
         return order
 

@@ -42,14 +42,15 @@ class Runner:
         self._unit = _find_unit(config)
         self._is_notifying = self._supervisor is not None and "NOTIFY_SOCKET" in self._supervisor.environ()
         if self._supervisor is not None and not self._is_notifying:
-            self._unit = None
+            self._unit = None  # a service may be installed, but somebody has run `up` by hand
 
     def check(self) -> None:
         """Raise an error if this command could not stop the game, or not start it again."""
         config = self._config
         if faults := file_faults(config):
             raise ConfigError(faults)
-        if (stored_feature_level(self._folder / node.name for node in config.host_nodes) or KNOWN) > KNOWN:
+        level = stored_feature_level(self._folder / node.name for node in config.host_nodes)
+        if level is not None and level > KNOWN:
             raise ClusterError("a later ConnServer has run this game; restore with that one")
         if self._unit is not None:
             if self._unit.account and not system.is_root():

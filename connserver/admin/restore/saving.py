@@ -70,8 +70,10 @@ def save_present(config: ClusterConfig, order: Order, heads: Heads, progress: Pr
     now = ceil(time.time())  # a name has whole seconds, and must be later than the last increment
     unsaved = Journal(order, now, keeps_logs=bool(heads or order.former_id))
     dsn = external_dsn(config)
-    if not order.former_id or (dsn and database_owner(dsn) is None):
-        return unsaved
+    if not order.former_id:
+        return unsaved  # this machine has no game data
+    if dsn and database_owner(dsn) is None:
+        return unsaved  # the operator has named an empty database in place of a broken one
     file = locations.backup_dir / Series(config.cluster.name, order.leader, order.former_id).name(now)
     try:
         with write_errors(file):

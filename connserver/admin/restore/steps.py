@@ -79,10 +79,11 @@ def restore_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None
     except Exception as error:  # whatever has failed, the game must not stay down
         failure = error
     journal = read_journal(config)
-    is_restored = journal is not None and settle(config, journal).is_committed
-    if is_restored:
-        _start(runner, task)
-        return
+    if journal is not None:
+        outcome = settle(config, journal)
+        if outcome.is_committed:  # also after a failure, if that came after the commit
+            _start(runner, task)
+            return
     message = f"{str(failure).rstrip('.')}. Nothing was restored, and the game keeps its data"
     if runner.was_running and order.former_id:
         try:
@@ -140,7 +141,9 @@ def _begin(task: HostTask, step: int) -> None:
 
 
 def _require_current(config: ClusterConfig, order: Order) -> None:
-    if not staged_backup(config, order.cluster_id).exists() or present_id(config) != order.former_id:
+    if not staged_backup(config, order.cluster_id).exists():  # planning another restore deletes it
+        raise ClusterError(SUPERSEDED)
+    if present_id(config) != order.former_id:
         raise ClusterError(SUPERSEDED)
 
 

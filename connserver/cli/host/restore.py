@@ -74,7 +74,8 @@ def restore_command(
 
     is_file = len(words) == 1 and Path(words[0]).is_file()
     is_selected = bool(at or before or source)
-    if is_file and not (is_selected or dry_run or yes or cluster_id or leave_out):
+    has_options = any((is_selected, dry_run, yes, cluster_id, leave_out))
+    if is_file and not has_options:
         _load_unchanged(context, Path(words[0]), as_json=as_json)
         return
     if is_file:
@@ -140,7 +141,8 @@ def _restore(
         if dry_run:
             raise ClusterError("an earlier restore is unfinished; repeat this without --dry-run to end it")
         confirm("An earlier restore is unfinished. End it, and start the game?", yes=yes)
-        if (result := game.resume(unfinished)).restored:
+        result = game.resume(unfinished)
+        if result.restored:
             say("The earlier restore is now complete. If you want another moment, run this command again.")
             return result
         say("The earlier restore had changed nothing.")

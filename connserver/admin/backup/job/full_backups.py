@@ -81,14 +81,24 @@ class FullBackups:
         """Take a backup if one is due."""
         position = self._continuous.position()  # first, so that the listing has its step
         catalog = self._directory.catalog()
-        while (latest := self._latest(catalog, now)) and latest != self.verified:
-            if self.verify(catalog, latest):
-                self.verified = latest
+        latest = self._latest_intact(catalog, now)
         needs_base = self._needs_base(catalog.without(self.damaged), position, now)
         if self.taken_at < last_scheduled_time(self._config.backup, now):
             self._take(now, latest, self._try_cut())
-        elif needs_base and (start := self._try_cut()):
-            self._take(max(now, self.taken_at + 1), latest, start)
+        elif needs_base:
+            start = self._try_cut()
+            if start:
+                # Names have whole seconds, and the new one must not replace the previous backup.
+                self._take(max(now, self.taken_at + 1), latest, start)
+
+    def _latest_intact(self, catalog: Catalog, now: float) -> str:
+        """Like `_latest`, but verifies the backup, and falls back to earlier ones while that fails."""
+        while True:
+            latest = self._latest(catalog, now)
+            if not latest or latest == self.verified:
+                return latest
+            if self.verify(catalog, latest):
+                self.verified = latest
 
     def verify(self, catalog: Catalog, name: str) -> bool:
         """Return whether a full backup is intact."""
@@ -148,6 +158,7 @@ class FullBackups:
             self._write(unverified)
             end = self._try_cut() if start else None
             self._verify_new(unverified)
+            # The dump lies between two steps. If they are of one chain, its increments can build on it.
             if start and end and start.chain == end.chain:
                 record = msgspec.json.encode(BaseRecord(hash_file(unverified), *digests))
                 replace_file(folder / series.base_name(end.chain, start.ms, end.ms, now), record.decode())
