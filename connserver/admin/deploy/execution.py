@@ -89,11 +89,13 @@ class Execution:
             prepared = [self._prepare(each.destination, plans, uploads) for each in roles.newcomers]
             # Growing can need this release's features. But no node may restart while another is dead.
             is_repair = any(each.replaces for each in roles.newcomers)
-            if not is_repair and not self._update({name: plans[name] for name in roles.members}):
-                self.progress.say(
-                    "Do nothing yet: that is retried once all machines have joined. A certificate often "
-                    "fails while the domain names a machine that is still empty."
-                )
+            if not is_repair:
+                is_complete = self._update({name: plans[name] for name in roles.members})
+                if not is_complete:
+                    self.progress.say(
+                        "Do nothing yet: that is retried once all machines have joined. A certificate often "
+                        "fails while the domain names a machine that is still empty."
+                    )
             try:
                 for newcomer, machine in zip(roles.newcomers, prepared, strict=True):
                     self.progress.say(f"Adding {newcomer.destination}")
@@ -107,7 +109,8 @@ class Execution:
         inviter, file = self._survey(name), f"{self.deployment.plans[name].home}/{GAME}/{SETTINGS}"
         words = [inviter.command.partition(" ")[0], "-P", "-m", "connserver.cli", "--cluster", file]
         words += ["node", "invite", "--yes", "--json", "--host", hosts[name]]
-        if (old := newcomer.replaces) and not newcomer.has_same_address:
+        old = newcomer.replaces
+        if old is not None and not newcomer.has_same_address:
             # Minutes have passed since the plan, enough for a reboot.
             if old.name in inviter.cluster.live or not inviter.cluster.live:
                 raise ClusterError(f"{name} no longer reports {old.name} as down, so it was not replaced")

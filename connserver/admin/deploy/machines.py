@@ -108,17 +108,23 @@ def plan_machines(
     first = plans[roles.members[0]]
     domain = _look_up_domain(first, servers, surveys)
     is_new_game = not (first.server.has_data or first.server.command or backup)
-    if is_new_game and not force and domain and (address := domain.served_elsewhere()):
-        raise ClusterError(
-            f"a game already answers for {domain.https.domain} at {address}, and this would start another "
-            "one without its data. To add or replace a machine, also name those that run the game. To move "
-            "the game, pass --from BACKUP; to start over, pass --force"
-        )
+    if is_new_game and domain and not force:
+        _refuse_second_game(domain)
     network = Network({})
     if roles.newcomers or roles.moved:
         network = _check_network(first, servers, surveys, roles)
     by_name = {each.destination: each for each in servers}
     return Deployment(release, by_name, plans, roles, network, domain, outage)
+
+
+def _refuse_second_game(domain: Domain) -> None:
+    """An operator who wants to add a machine may name only that one, which would start an empty game."""
+    if address := domain.served_elsewhere():
+        raise ClusterError(
+            f"a game already answers for {domain.https.domain} at {address}, and this would start another "
+            "one without its data. To add or replace a machine, also name those that run the game. To move "
+            "the game, pass --from BACKUP; to start over, pass --force"
+        )
 
 
 def replacing_secrets(deployment: Deployment, secrets: Collection[str]) -> Deployment:
@@ -177,7 +183,8 @@ def _look_up_domain(first: Plan, servers: Sequence[Server], surveys: Mapping[str
     machines = {}
     for server in servers:
         own, resolved = surveys[server.destination].addresses, RESOLVER.find(server.host)
-        if server.host == https.domain and sum(":" not in each for each in {*resolved} - {*own}) > 1:
+        other_ipv4 = {address for address in resolved if address not in own and ":" not in address}
+        if server.host == https.domain and len(other_ipv4) > 1:
             raise ClusterError(
                 f"{server.host} names several machines, so `ssh` may reach another one each time; name each "
                 "machine by its own address"
@@ -191,7 +198,9 @@ def _check_network(
 ) -> Network:
     needed = _needed_ports(first)
     for name, found in surveys.items():
-        if not found.cluster.is_networked and (taken := sorted(needed & found.ports)):
+        if found.cluster.is_networked:
+            continue  # its own node listens on these ports
+        if taken := sorted(needed & found.ports):
             raise ClusterError(f"{name} already uses port {ranges(taken)}; stop the program that uses it")
     candidates, ports = candidate_hosts(surveys, roles), sorted(needed)
     answers = probe_all(servers, candidates, ports)
@@ -265,9 +274,9 @@ def _overwrite_warnings(deployment: Deployment) -> Iterator[str]:
     members = (deployment.plans[name] for name in deployment.roles.members)
     changing = (plan for plan in members if plan.edited or plan.removed or plan.changes_environment)
     for deployed in dict.fromkeys(plan.server.record.provenance for plan in changing):
-        if deployed and (
-            warning := overwrite_warning(deployed, release.provenance, release.config.file.parent)
-        ):
+        if not deployed:
+            continue
+        if warning := overwrite_warning(deployed, release.provenance, release.config.file.parent):
             yield warning
 
 

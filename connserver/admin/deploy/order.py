@@ -88,6 +88,7 @@ def needs_stop(facts: Sequence[Facts]) -> bool:
 
 def decide(facts: Sequence[Facts]) -> list[Step]:
     """Return the steps that update these machines. Raises ClusterError if there are none."""
+    # Running machines come first, because the first one performs the steps that concern the whole cluster.
     machines = sorted(range(len(facts)), key=lambda machine: not facts[machine].is_running)
     first = machines[:1]
     backup = on_each(first, Action.BACKUP) if any(each.changes_environment for each in facts) else []
@@ -118,9 +119,11 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
     outdated += [each for each in machines if facts[each].is_running and facts[each].changes_environment]
     if all(each.old_runs_in_new for each in facts):
         return backup + on_each(outdated, Action.RESTART) + finish + files + game + web
+    # The running plugins do not load in the new environment, so they are replaced before the restart.
     restart = on_each(outdated, Action.RESTART_IF_LOADABLE)
     if all(each.old_reads_settings and each.is_running for each in facts):
         return backup + files + game + restart + web
+    # The settings must wait for the restart: they have new keys, or a machine is stopped.
     return backup + files + plugins + restart + settings + web
 
 

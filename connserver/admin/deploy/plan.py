@@ -110,8 +110,12 @@ class Plan:
     def packages(self) -> list[str]:
         """The system's packages that the game needs."""
         downloads = isinstance(self.backup, ScheduledBackup) and self.backup.file is None
-        optional = {"rclone": self.config.backup.copy_to or downloads, "g++": self.files.compiled}
-        return [*PACKAGES, *(name for name, is_needed in optional.items() if is_needed)]
+        packages: list[str] = [*PACKAGES]
+        if self.config.backup.copy_to or downloads:
+            packages.append("rclone")
+        if self.files.compiled:
+            packages.append("g++")
+        return packages
 
     @property
     def drops_nodes(self) -> bool:
@@ -254,7 +258,9 @@ def _missing_secrets(
             )
     # Existing game data may have its key elsewhere, and a new key would not fit the secrets in a backup.
     key = config.file.with_name(SECRET_FILE)
-    if not server.has_data and SECRET_FILE not in server.files and (key.exists() or not is_restoring):
+    needs_key = not server.has_data and SECRET_FILE not in server.files
+    may_generate_key = not is_restoring
+    if needs_key and (key.exists() or may_generate_key):
         secrets[SECRET_FILE] = key
     return secrets
 
@@ -276,8 +282,11 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     if plan.backup is not None:
         yield describe_source(plan.backup)
     if is_first:
-        data = ", with the game data that is already there" if plan.server.has_data else ""
-        data = data or ("" if plan.backup else ", as a new game without data")
+        data = ""
+        if plan.server.has_data:
+            data = ", with the game data that is already there"
+        elif not plan.backup:
+            data = ", as a new game without data"
         yield f"Install and start the service connserver-{plan.config.cluster.name}{data}."
     else:
         yield "Work out the order of the update, and show it."

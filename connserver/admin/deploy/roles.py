@@ -52,7 +52,10 @@ def assign_roles(surveys: Mapping[str, Survey], cluster: str) -> Roles:
     for first, second in combinations(surveys, 2):
         if surveys[first].identity == surveys[second].identity:
             raise ClusterError(f"{first} and {second} are the same machine; name each machine once")
-    members = [name for name, each in surveys.items() if each.has_data or each.command] or [*surveys][:1]
+    members = [name for name, each in surveys.items() if each.has_data or each.command]
+    if not members:  # a new game, which the first machine gets before the others join
+        members = [*surveys][:1]
+    # The newest settings come first, and among those a machine that runs.
     members.sort(key=lambda name: (-surveys[name].cluster.settings.number, not surveys[name].cluster.live))
     empty = [name for name in surveys if name not in members]
     _refuse_strangers({name: surveys[name] for name in members}, cluster)
@@ -108,8 +111,9 @@ def _refuse_strangers(members: Mapping[str, Survey], cluster: str) -> None:
     remedy = f"run `cs-cluster service remove` there, and move /var/lib/connserver/{cluster} away"
     views = {name: each.cluster for name, each in members.items()}
     for (first, one), (second, other) in combinations(views.items(), 2):
-        is_shared = one.is_networked and other.is_networked and len({one.id, other.id} - {""}) < 2
-        if not is_shared or _node_name(one) == _node_name(other):
+        known_ids = {one.id, other.id} - {""}
+        is_one_cluster = one.is_networked and other.is_networked and len(known_ids) <= 1
+        if not is_one_cluster or _node_name(one) == _node_name(other):
             raise ClusterError(
                 f"{first} and {second} each have their own game data of {cluster}, which cannot be merged. "
                 f"Leave one out. To let it join without its data, {remedy}"
@@ -141,7 +145,9 @@ def _find_moved(members: Mapping[str, Survey]) -> dict[str, NodeConfig]:
         if node is None or not _lacks_address(member, node.host):
             continue
         is_heard = any(node.name in each.cluster.live for each in members.values() if each is not member)
-        if len(member.cluster.live) > 1 and (is_heard or len(members) == 1):
+        hears_others = len(member.cluster.live) > 1
+        has_no_witness = len(members) == 1
+        if hears_others and (is_heard or has_no_witness):
             continue  # the address works, although `hostname -I` omits it
         if is_heard:
             raise ClusterError(

@@ -20,6 +20,8 @@ from connserver.admin.deploy.ssh import ConnectionLost
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
 
+CLUSTER_WIDE: Final = frozenset({Action.AWAIT, Action.FINISH, Action.PLUGINS, Action.WEB})
+"""The actions that one machine performs for all."""
 RESTARTS_ITSELF: Final = (
     "A machine that has lost its connection starts the game by itself, with the previous version unless the "
     "new one already serves. The machines may run different versions until the next deploy"
@@ -55,7 +57,8 @@ def carry_out(steps: Sequence[Step], machines: Machines, say: Callable[[str], No
             machines.perform(step)
         except ClusterError as error:
             done = {each.action for each in steps[: count - 1]}
-            is_stopped = not done.isdisjoint({Action.DETACH, Action.STOP}) and Action.AWAIT not in done
+            has_begun_stop = Action.DETACH in done or Action.STOP in done
+            is_stopped = has_begun_stop and Action.AWAIT not in done
             if isinstance(error, TakenOver) and not is_stopped:
                 raise  # a recovery would undo the other deployment's steps
             say(f"Failed: {error}")
@@ -95,9 +98,11 @@ def rescue(perform: Callable[[Step], None], works: Callable[[], bool], say: Call
 
     if works():
         return
-    if start(is_undo=True) and works():
+    has_started_previous = start(is_undo=True)
+    if has_started_previous and works():
         return
-    if not start(is_undo=False):
+    has_started_new = start(is_undo=False)
+    if not has_started_new:
         start(is_undo=True)  # it may have lacked only the other machines
 
 
@@ -111,6 +116,7 @@ class _Recovery:
         self._say = say
         self._observed = _observe(machines)
         self._reachable = sorted(self._observed, key=lambda machine: not self._observed[machine].is_serving)
+        """Serving machines come first, because the first one performs the actions in `CLUSTER_WIDE`."""
 
     def run(self, attempted: Sequence[Step], remaining: Sequence[Step]) -> None:
         if not self._reachable:
@@ -122,10 +128,14 @@ class _Recovery:
             self._attempt(*dict.fromkeys(step.action for step in remaining), among=remaining)
             return
         self._say("Returning to the previous version")
-        has_started = (
-            self._undo_stop(actions) if Action.STOP in actions else self._undo_live(actions, attempted)
-        )
-        if not has_started and not any(each.is_serving for each in _observe(self._machines).values()):
+        if Action.STOP in actions:
+            has_started = self._undo_stop(actions)
+        else:
+            has_started = self._undo_live(actions, attempted)
+        if has_started:
+            return
+        is_serving = any(each.is_serving for each in _observe(self._machines).values())
+        if not is_serving:
             self._say("Starting the new version, because the previous one does not serve")
             self._attempt(Action.STOP, Action.FILES, Action.START, Action.AWAIT)
 
@@ -141,48 +151,63 @@ class _Recovery:
 
     def _undo_live(self, actions: Sequence[Action], attempted: Sequence[Step]) -> bool:
         """Undo the actions in reverse, as far as the game data allows. Returns False if a restart fails."""
-        if Action.FILES in actions and not self._attempt(Action.FILES, is_undo=True):
-            self._attempt(Action.FILES)
-            return False
+        if Action.FILES in actions:
+            has_previous_files = self._attempt(Action.FILES, is_undo=True)
+            if not has_previous_files:
+                self._attempt(Action.FILES)  # rather than leave a mix of both versions
+                return False
         restarted = [step for step in reversed(attempted) if step.action in RESTARTS]
-        # The previous plugins need their environment back first, if they had to leave before it.
-        if Action.RESTART_IF_LOADABLE in actions and not self._restart(Action.RESTART, restarted):
-            return False
+        if Action.RESTART_IF_LOADABLE in actions:
+            # The previous plugins do not load in the new environment, so theirs must return first.
+            has_previous_environment = self._restart(Action.RESTART, restarted)
+            if not has_previous_environment:
+                return False
+        failed_action = actions[-1]
         for action in reversed(actions):
             if action in (Action.WEB, Action.SETTINGS, Action.UNIT):
                 self._attempt(action, is_undo=True)
-            elif action in (Action.PLUGINS, Action.DETACH) and not self._attempt(
-                Action.PLUGINS, is_undo=True
-            ):
-                if Action.SETTINGS in actions[: actions.index(action)]:  # the new plugins may need them
+            elif action in (Action.PLUGINS, Action.DETACH):
+                has_previous_plugins = self._attempt(Action.PLUGINS, is_undo=True)
+                if has_previous_plugins:
+                    continue
+                # The new plugins stay, as after a migration without a way back, and so does what they need.
+                earlier_actions = actions[: actions.index(action)]
+                if Action.SETTINGS in earlier_actions:
                     self._attempt(Action.FILES, Action.SETTINGS)
                 break
-            elif action is Action.FINISH and action is not actions[-1]:
-                break
+            elif action is Action.FINISH and action is not failed_action:
+                break  # the previous ConnServer cannot run after a finished upgrade
             elif action is Action.RESTART:
-                # Workers keep importing a version that was rolled back, if the data needs its migrations.
-                return self._restart(
-                    Action.RESTART_IF_LOADABLE if Action.PLUGINS in actions else action, restarted
-                )
+                if Action.PLUGINS in actions:
+                    # Workers keep importing a version that was rolled back, if the data needs its migrations.
+                    return self._restart(Action.RESTART_IF_LOADABLE, restarted)
+                return self._restart(Action.RESTART, restarted)
         return True
 
     def _restart(self, action: Action, restarted: Sequence[Step]) -> bool:
         """Give up at the first failure, because a second stopped machine would end the majority."""
-        changed = [
-            key for key, each in self._observed.items() if each.has_new_environment or not each.is_serving
-        ]
-        machines = [step.machine for step in restarted if step.machine in changed]
-        return all(map(self._succeeds, on_each(machines, action, is_undo=True)))
+        for step in restarted:
+            observed = self._observed.get(step.machine)
+            if observed is None:
+                continue  # it does not answer
+            if observed.is_serving and not observed.has_new_environment:
+                continue  # it has never left the previous environment
+            if not self._succeeds(Step(action, step.machine, is_undo=True)):
+                return False
+        return True
 
     def _attempt(self, *actions: Action, is_undo: bool = False, among: Sequence[Step] | None = None) -> bool:
         """Perform the actions wherever they apply, and return whether all have succeeded."""
-        count = len(self.problems)
+        earlier_problems = len(self.problems)
         for action in actions:
-            is_once = action in (Action.AWAIT, Action.FINISH, Action.PLUGINS, Action.WEB)
-            for step in on_each(self._reachable[:1] if is_once else self._reachable, action, is_undo=is_undo):
-                if is_once or among is None or step in among:
-                    self._succeeds(step)
-        return len(self.problems) == count
+            steps = on_each(self._reachable, action, is_undo=is_undo)
+            if action in CLUSTER_WIDE:
+                steps = steps[:1]
+            elif among is not None:
+                steps = [step for step in steps if step in among]
+            for step in steps:
+                self._succeeds(step)
+        return len(self.problems) == earlier_problems
 
     def _succeeds(self, step: Step) -> bool:
         self.has_stopped |= step.action is Action.STOP

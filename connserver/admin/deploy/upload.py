@@ -187,14 +187,16 @@ class _RemoteMachines:
 
     def perform(self, step: Step) -> None:
         # A machine whose files have changed for a stop could not even restart by itself.
-        needs_guard = step.action is Action.STOP or (
-            step.action is Action.FILES and stops_game(self._prepared)
-        )
+        is_stop = step.action is Action.STOP
+        prepares_stop = step.action is Action.FILES and stops_game(self._prepared)
+        needs_guard = is_stop or prepares_stop
         if needs_guard and step.machine not in self._guarded:
             self._prepared[step.machine].guard()
             self._guarded.add(step.machine)
-        if step.action is Action.STOP and signal.signal(signal.SIGINT, signal.SIG_IGN) != signal.SIG_IGN:
-            self._prepared[0].progress.say("Ctrl-C is ignored until the game has started again.")
+        if is_stop:
+            previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+            if previous_handler != signal.SIG_IGN:
+                self._prepared[0].progress.say("Ctrl-C is ignored until the game has started again.")
         self.run(step.machine, "step", msgspec.json.encode(step).decode())
         if step.action is Action.AWAIT:
             self.allow_interruption()

@@ -98,8 +98,12 @@ class Change:
 
     def approved_request(self, group: int, plan: PluginPlan) -> ChangePlugin:
         """Return the request with the operator's consent, which only a primary that tests values needs."""
-        accepted = (ALL_HARM, *self.accepted) if self.allow_harm else self.accepted
-        return replace(self.request(group, plan.revision), accepted=accepted if plan.tests_values else ())
+        request = self.request(group, plan.revision)
+        if not plan.tests_values:
+            return request
+        if self.allow_harm:
+            return replace(request, accepted=(ALL_HARM, *self.accepted))
+        return replace(request, accepted=self.accepted)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,12 +201,7 @@ def roll_out(
     switched: list[PluginChanged] = []
     warnings = {text for plan in plans.values() for text in plan.warnings}
     if not dry_run:
-        # A detach keeps all stored data, and removes the plugin's fields and methods on purpose.
-        removals = Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
-        if change.package is not None:
-            risks = dataclasses.replace(risks, doubts=_doubts(plans.values(), impacts))
-        risks = dataclasses.replace(risks, is_rollback=change.action == "rollback")
-        approve(removals if change.action == "detach" else risks)
+        approve(_risks_to_approve(change, risks, plans, impacts))
         accepted = (*(each.text for each in impacts if each.harms), *(reset.key for reset in risks.resets))
         change = dataclasses.replace(change, accepted=accepted)
         if problem := _prepare_switch(admin, change, plans, show):
@@ -228,6 +227,17 @@ def roll_out(
         warnings=sorted(warnings),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
     )
+
+
+def _risks_to_approve(
+    change: Change, risks: Risks, plans: dict[int, PluginPlan], impacts: Sequence[Impact]
+) -> Risks:
+    if change.action == "detach":
+        # A detach keeps all stored data, and removes the plugin's fields and methods on purpose.
+        return Risks(risks.deletes, [replace(reset, is_removed=True) for reset in risks.resets])
+    if change.package is not None:
+        risks = dataclasses.replace(risks, doubts=_doubts(plans.values(), impacts))
+    return dataclasses.replace(risks, is_rollback=change.action == "rollback")
 
 
 def _check_receipts_elsewhere(
@@ -411,9 +421,14 @@ def _other_versions(admin: Admin, change: Change, plans: dict[int, PluginPlan]) 
 def _canary_impacts(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> list[Impact]:
     """Return what happens to calls between groups, if a group keeps a version that the change replaces."""
     impacts = {row.text: Impact(**asdict(row)) for plan in plans.values() for row in plan.canary_impacts}
-    digests = _other_versions(admin, change, plans) if impacts else {}
+    if not impacts:
+        return []
+    digests = _other_versions(admin, change, plans)
+    replaced = {digest for group, digest in digests.items() if group in plans}
     kept = {digest for group, digest in digests.items() if group not in plans}
-    return list(impacts.values()) if any(digests.get(group) in kept for group in plans) else []
+    if replaced.isdisjoint(kept):
+        return []
+    return list(impacts.values())
 
 
 def _third_versions(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> list[Impact]:
@@ -438,7 +453,8 @@ def _announce(
     """Give the new version's migrations to every group that can get its calls while running another."""
     first, plan = next(iter(plans.items()))
     for group in sorted(_other_versions(admin, change, plans).keys() - {first}):
-        show(step := f"announcing the new version to group {group}")
+        step = f"announcing the new version to group {group}"
+        show(step)
         code = change.package.data if change.package else b""
         request = ChangePlugin(
             group=group, action="announce", name=plan.name, code=code, folder=change.folder
@@ -457,7 +473,7 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
     if change.action == "detach":
         return
     arguments = asdict(change.approved_request(group, plan))
-    loaded: set[tuple[str, int]] = set()
+    loaded_pids: dict[str, int] = {}  # by node
     where, sent_at = f"group {group}", 0.0
 
     def before_sending(step: str) -> None:
@@ -469,13 +485,15 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         nonlocal where
         where = f"group {group}"
         ready = ready_workers(admin, group, skip_others=change.action == "rollback")
-        waiting = [each for each in ready if (each.node, each.pid) not in loaded]
         if change.action == "rollback":
-            waiting = [each for each in waiting if each.node not in dict(loaded)]
+            # The running version may keep crashing workers, so their restarts are no reason to refuse.
+            waiting = [each for each in ready if each.node not in loaded_pids]
+        else:
+            waiting = [each for each in ready if loaded_pids.get(each.node) != each.pid]
         if not waiting:
             return False
         worker = waiting[0]
-        if any(node == worker.node for node, _ in loaded):  # a thread of the version may have ended it
+        if worker.node in loaded_pids:  # a thread of the version may have ended it
             raise ClusterError(
                 f"worker {worker.name} was restarted just after it had loaded the requested version. "
                 f"{loss_advice(worker)}"
@@ -491,7 +509,7 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
             raise ClusterError(
                 describe_loss(admin, group, worker, admin.clock.monotonic() - sent_at)
             ) from None
-        loaded.add((worker.node, worker.pid))
+        loaded_pids[worker.node] = worker.pid
         return True
 
     try:
@@ -534,7 +552,7 @@ def _switch_all(
                 f"switching group {group} ({len(switched) + 1} of {len(groups)}), once its indexes are built"
             )
             try:
-                if group >= group_count:
+                if group >= group_count:  # it has split off since the check
                     _preload(admin, change, group, plans[group], show)
                 switched.append(_switch(admin, change, group, plans[group], show))
             except KeyboardInterrupt as interrupt:
@@ -576,8 +594,11 @@ def _switch(
         if was_sent and _has_committed(_wait_for_change(admin, group), plan):
             return PluginChanged(**asdict(plan), way_back="", paths=[])
         route = route_of(admin, group)
-        if lost is not None and (lost[0].node, lost[0].grant) != (route.node, route.grant):
-            raise ClusterError(describe_loss(admin, group, lost[1]))
+        if lost is not None:
+            lost_route, lost_worker = lost
+            is_replaced = (lost_route.node, lost_route.grant) != (route.node, route.grant)
+            if is_replaced:  # the change may have crashed that primary, and would crash this one too
+                raise ClusterError(describe_loss(admin, group, lost_worker))
         worker = worker_of(admin.call(GetStatus()), route.node, group)
         was_sent = True
         try:

@@ -62,9 +62,14 @@ class Risks:
 
     def missing_flags(self, *, yes: bool = False, allow_harm: bool = False) -> list[str]:
         """Return the flags that the change needs besides these."""
-        is_harmful = self.harms or (not yes and not all(reset.is_removed for reset in self.resets))
-        is_missing = {YES: self.deletes and not yes, ALLOW_HARM: is_harmful and not allow_harm}
-        return [flag for flag in is_missing if is_missing[flag]]
+        flags = []
+        if self.deletes and not yes:
+            flags.append(YES)
+        resets_kept_field = any(not reset.is_removed for reset in self.resets)
+        has_unaccepted_reset = resets_kept_field and not yes
+        if (self.harms or has_unaccepted_reset) and not allow_harm:
+            flags.append(ALLOW_HARM)
+        return flags
 
     def describe_losses(self) -> list[str]:
         """Return a sentence for each reset, deletion and harm."""

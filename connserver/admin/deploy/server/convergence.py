@@ -39,17 +39,19 @@ class PendingChange(NamedTuple):
 def is_served(config: ClusterConfig) -> bool:
     """Whether this machine runs, and sees a ready primary for each group."""
     with Admin(config, Locations(config), lazy=True) as admin:
-        groups = status.groups if (status := try_status(admin)) else []
-    return bool(groups) and all(group.state == "ready" for group in groups)
+        status = try_status(admin)
+    if status is None or not status.groups:
+        return False
+    return all(group.state == "ready" for group in status.groups)
 
 
 def read_plugins(config: ClusterConfig) -> tuple[Sequence[GroupPlugin | WorkerPlugin], list[int]]:
     """Return the running plugins, and all groups. Without primaries, the workers' last reports must do."""
     with Admin(config, Locations(config)) as admin:
         groups = all_groups(admin)
-        return running_plugins(admin, groups) if is_served(config) else admin.call(
-            ListPlugins()
-        ).plugins, groups
+        if is_served(config):
+            return running_plugins(admin, groups), groups
+        return admin.call(ListPlugins()).plugins, groups
 
 
 def plugin_changes(
@@ -69,7 +71,7 @@ def plugin_changes(
         digest, needed = folder_digest(plugin.path), [*filter(plugin.in_group, groups)]
         rows = {row.group: row for row in running if row.name == name}
         outdated = [group for group in needed if group in rows and rows[group].digest != digest]
-        # Unlike a reload, a rollback works while workers crash, and migrates back in release 0.6.0.
+        # Unlike a reload, a rollback works while workers crash.
         is_previous = all(rows[group].previous_digest == digest for group in outdated)
         changes.append(PendingChange("rollback" if is_previous else "reload", name, plugin.path, outdated))
         changes.append(PendingChange("attach", name, plugin.path, sorted({*needed} - rows.keys())))

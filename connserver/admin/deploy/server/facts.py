@@ -99,12 +99,13 @@ def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
 def _with_settings(facts: Facts, game: GameDirectory, config: ClusterConfig, unit: ServiceUnit) -> Facts:
     running = next(iter(read_settings(Locations(config).cluster_dir).values()))
     in_place = on_this_host(from_text(to_text(config).replace(str(game.staged), str(game.path))), running)
-    refuse_full_stop(changes := differences(running, in_place))
+    changes = differences(running, in_place)
+    refuse_full_stop(changes)
     return replace(
         facts,
         changes_settings=bool(changes),
         changes_unit=service.unit(running, unit.account) != service.unit(in_place, unit.account),
-        adds_login=running.auth.provider != config.auth.provider == "plugin",
+        adds_login=config.auth.provider == "plugin" and running.auth.provider != "plugin",
     )
 
 
@@ -121,13 +122,12 @@ def _with_findings(
     if not facts.old_runs_in_new:
         facts = replace(
             facts,
-            new_runs_in_old=not facts.needs_finish
-            and passes_probe(old, "libraries", (each.name for _, each in requirements_of(config).named))
-            and passes_probe(old, "plugins", (plugin.path for plugin in config.plugins)),
+            new_runs_in_old=not facts.needs_finish and _runs_plugins(old, config),
             old_reads_settings=passes_probe(old, "settings", [config.file]),
         )
     is_live = facts.is_running and facts.new_runs_in_old
     if is_live and not findings.stored_loads and (findings.lacks_migration_source or findings.refusal):
+        # The rehearsal could not load the stored versions, so its objection may not hold in the workers.
         _check_in_workers(game, config)
         return replace(facts, may_keep_environment=True)
     if refusal := findings.refusal.removesuffix(UNCHANGED):
@@ -145,6 +145,14 @@ def _with_findings(
             "Use a separate deployment to add or move plugins, to change the login, or to delete data"
         )
     return facts
+
+
+def _runs_plugins(python: Path, config: ClusterConfig) -> bool:
+    """Whether an environment has the libraries of the plugins in `config`, and can load them."""
+    libraries = (each.name for _, each in requirements_of(config).named)
+    if not passes_probe(python, "libraries", libraries):
+        return False
+    return passes_probe(python, "plugins", (plugin.path for plugin in config.plugins))
 
 
 def _check_in_workers(game: GameDirectory, config: ClusterConfig) -> None:

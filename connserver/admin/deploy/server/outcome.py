@@ -52,15 +52,18 @@ def has_certificate(commands: Commands) -> bool:
 
 def certificate_check(config: ClusterConfig, *, is_required: bool) -> Callable[[], None]:
     """Return a function that raises ClusterError if `config`, once applied, gets no first certificate."""
-    file = Locations(config).certificate_file if is_required and config.obtains_certificate else None
-    was_attempted = file is not None and any(file.parent.glob(f"{file.stem}.*"))
+    if not (is_required and config.obtains_certificate):
+        return lambda: None
+    file = Locations(config).certificate_file
+    was_attempted = any(file.parent.glob(f"{file.stem}.*"))
 
     def check() -> None:
-        if file is None or file.exists():
+        if file.exists():
             return
         with Admin(config, Locations(config), lazy=True) as admin:
-            before = _problems(_local_jobs(admin)).get(CERTIFICATES, "") if was_attempted else ""
+            before = ""
             if was_attempted:
+                before = _problems(_local_jobs(admin)).get(CERTIFICATES, "")
                 _retry_jobs(config)
             problem = _await_job(admin, CERTIFICATES, before, file.exists)
         if not file.exists():
@@ -136,10 +139,12 @@ def _await_job(
     for _ in attempts(admin.clock, WAIT_S, POLL_INTERVAL_S):
         rows = _local_jobs(admin)
         problem = _problems(rows).get(role, "")
-        if problem and (problem != problem_before or time.monotonic() - started > RETRY_WAIT_S):
+        may_be_stale = problem == problem_before and time.monotonic() - started <= RETRY_WAIT_S
+        if problem and not may_be_stale:
             return problem
         result = next((row.endpoint for row in rows if row.role == role), "")
-        if result and not problem and not result.endswith(CHECKING) and is_done():
+        has_final_result = bool(result) and not result.endswith(CHECKING)
+        if has_final_result and not problem and is_done():
             return ""
         if not is_announced:
             print(f"Waiting for {JOBS[role]}")

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -119,7 +119,8 @@ class ThisMachine:
     def mark(self) -> None:
         """Save the restore point for `restore --before deploy`."""
         if self.before.facts.is_running:
-            with Admin(config := self._config, Locations(config), lazy=True) as admin:
+            config = self._config
+            with Admin(config, Locations(config), lazy=True) as admin:
                 mark_restore_point(admin, "deploy", IndentedProgress())
 
     def perform(self, step: Step) -> None:
@@ -166,7 +167,8 @@ class ThisMachine:
                     raise ClusterError("the game is not served after its start; see `cs-cluster logs` there")
 
     def _back_up(self) -> None:
-        print(f"Taking a backup, {(file := self._game.home / UPGRADE_BACKUP)}")
+        file = self._game.home / UPGRADE_BACKUP
+        print(f"Taking a backup, {file}")
         with suppress(ClusterError):  # an interrupted deployment can leave settings that it does not know
             self._old.output("backup", file)
             return
@@ -183,7 +185,8 @@ class ThisMachine:
         else:
             remember_libraries(self._game)
             self._game.switch()
-            hand_over_secrets(config := self._config, Locations(config).owner, print)
+            config = self._config
+            hand_over_secrets(config, Locations(config).owner, print)
 
     def _restart(self, target: Commands) -> None:
         print(f"Restarting with {target.python.parents[1]}")
@@ -208,7 +211,8 @@ class ThisMachine:
         wanted = commands.output("service", "install", "--print", "--account", account)
         differing = {*wanted.splitlines()} ^ {*system_unit(self._config).read_text("utf-8").splitlines()}
         # `upgrade` adds --node to the command, which is no reason for a restart.
-        if not is_service_running(self._game) or any(not line.startswith("ExecStart=") for line in differing):
+        needs_new_unit = any(not line.startswith("ExecStart=") for line in differing)
+        if not is_service_running(self._game) or needs_new_unit:
             start_service(commands, account)
             commands.output("upgrade", "--yes")  # waits until the next machine may restart
 
@@ -218,18 +222,23 @@ class ThisMachine:
         print("Applying the settings")
         # Restarts that a lost machine has left pending must not block an urgent update of the plugins.
         is_optional = self._has_absent_node() and not self._installed.ask("apply", "--print")["changes"]
-        with suppress(ClusterError) if is_optional else nullcontext():
+        try:
             self._installed.run("apply", "--yes")
+        except ClusterError:
+            if not is_optional:
+                raise
         require_certificate()
 
     def _has_absent_node(self) -> bool:
-        with Admin(config := self._config, Locations(config), lazy=True) as admin:
+        config = self._config
+        with Admin(config, Locations(config), lazy=True) as admin:
             status = try_status(admin)
         return status is not None and any(node.state in GONE for node in status.nodes)
 
     def _stop(self) -> None:
         print("Stopping the service")
-        if is_service_running(self._game) and is_served(config := self._config):
+        if is_service_running(self._game) and is_served(self._config):
+            config = self._config
             with Admin(config, Locations(config), lazy=True) as admin:
                 protect_last_copies(admin, [[node.name for node in config.nodes]], print)
         stop_service(self._unit.name)
@@ -256,9 +265,9 @@ class ThisMachine:
         return can_load and is_served(config)  # a worker that only loads slowly needs no other version
 
     def _serves_within(self, timeout_s: float) -> bool:
-        return is_service_running(self._game) and bool(
-            until(time, lambda: is_served(self._config), timeout_s, POLL_INTERVAL_S)
-        )
+        if not is_service_running(self._game):
+            return False
+        return bool(until(time, lambda: is_served(self._config), timeout_s, POLL_INTERVAL_S))
 
     def observe(self, machine: int = 0) -> Observation:
         """See `Machines`."""
