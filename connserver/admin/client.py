@@ -354,11 +354,14 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
             )
         failure, task = describe_failure(folder), read_task(folder)
         remedy = f"start it with `cs-cluster up {system.shell_words(str(config.file))}`"
-        if failure and task is not None and task.record.kind == "restore":  # `up` would start without data
+        was_restoring = task is not None and task.record.kind == "restore"
+        if failure and was_restoring:  # `up` would start without data
             remedy = "repeat the command that restores its backup"
+        if failure:
+            remedy += f". {failure}"
         return (
             f"the cluster {name!r} is not running on this host (no process listens in "
-            f"{locations.run_dir()}); {remedy}{failure and '. '}{failure}"
+            f"{locations.run_dir()}); {remedy}"
         )
     return (
         f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "

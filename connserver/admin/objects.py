@@ -57,7 +57,8 @@ def parse_object(text: str) -> tuple[int, str]:
 def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
     """Like `parse_object`, but also for a renamed kind and that of users, whose ids have another prefix."""
     oid, name = parse_object(text)
-    if not name or (kind := text.partition(":")[0]) == "user":
+    kind = text.partition(":")[0]
+    if not name or kind == "user":
         return oid, name
     details = admin.call(ListKinds(group=admin.groups.of(oid))).details
     if details is not None:
@@ -136,7 +137,8 @@ def list_objects(
         rows += page.rows
         after = page.next
         # A worker scans a limited number of objects per request, so a search may need several to fill a page.
-        if not after or not search or len(rows) >= limit or admin.clock.monotonic() > deadline:
+        wants_more = bool(search and after) and len(rows) < limit
+        if not wants_more or admin.clock.monotonic() > deadline:
             return ObjectPage(rows, after)
 
 
@@ -150,7 +152,9 @@ def put_object(
     near = as_id(admin, near or "")
     target, operator = "" if oid == "new" else _follow(admin, oid), admin.operator.name
     written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near, operator=operator))
-    return ObjectWritten(format_oid(parse_oid(oid))) if target else written
+    if not target:
+        return written
+    return ObjectWritten(format_oid(parse_oid(oid)))  # an entity may be stored under another ID
 
 
 @operation("object.delete", OPERATOR, Effect.DISRUPTS)
@@ -163,10 +167,13 @@ def delete_object(admin: Admin, oid: Name) -> Empty:
 def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {}) -> GameValue:  # noqa: B006
     """Run an internal method on an object, given by id or as KIND:NAME, and return its result."""
     oid, name = resolve_object(admin, object)
-    account = find_account(admin, name) if name and method.endswith(f".{RESET_PASSWORD}") else None
-    if account is not None and oid == named_id(name_kind(account.part), name):
-        oid, name = account.oid, account.name  # account names are stored case-folded
-    return call_method(admin, oid if name else parse_oid(stored_id(admin, oid)), method, fields, name)
+    if not name:
+        oid = parse_oid(stored_id(admin, oid))
+    elif method.endswith(f".{RESET_PASSWORD}"):
+        account = find_account(admin, name)
+        if account is not None and oid == named_id(name_kind(account.part), name):
+            oid, name = account.oid, account.name  # account names are stored case-folded
+    return call_method(admin, oid, method, fields, name)
 
 
 def _follow(admin: Admin, oid: str) -> str:

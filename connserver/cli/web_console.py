@@ -73,8 +73,9 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
         raise click.BadParameter(problem, param_hint="--as")
     with admin(context) as cluster:  # connect first, so that nothing is written if the cluster is down
         previous = read_console_request(folder)
-        fixed = config.console.listen or _address_from_dev(folder)
-        listen = fixed or (previous.listen if previous else free_address())
+        listen = config.console.listen or _address_from_dev(folder)
+        if not listen:
+            listen = previous.listen if previous else free_address()
         wanted = want(folder, listen)
         state = until(cluster.clock, lambda: _settled_state(cluster, listen), START_TIMEOUT_S)
         has_failed = state is not None and state != "ready"

@@ -51,7 +51,11 @@ class Access:
         with self._lock:
             now = self._clock()
             self._used = {name: expires_at for name, expires_at in self._used.items() if expires_at > now}
-            if now - claims["iat"] > time.monotonic() - self._started_at or claims["jti"] in self._used:
+            token_age_s = now - claims["iat"]
+            uptime_s = time.monotonic() - self._started_at
+            # A restart forgets the used tokens, so any token from before it may have been used.
+            predates_start = token_age_s > uptime_s
+            if predates_start or claims["jti"] in self._used:
                 raise LoginNeeded(f"this login URL has already been used: {REMEDY}")
             self._used[claims["jti"]] = claims["exp"]
         operator = Operator(claims["sub"], claims["role"])
@@ -72,7 +76,7 @@ class Access:
             claims = jwt.decode(text, self._key, algorithms=[ALGORITHM]).claims
         except (JoseError, ValueError):
             raise LoginNeeded(f"you are not logged in: {REMEDY}") from None
-        if claims["use"] != use:
+        if claims["use"] != use:  # or a used token would work as a pass, and a pass could renew itself
             raise LoginNeeded(f"you are not logged in: {REMEDY}")
         if claims["exp"] <= self._clock():
             raise LoginNeeded(f"your {'login URL' if use == 'token' else 'session'} has expired: {REMEDY}")

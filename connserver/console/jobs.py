@@ -53,16 +53,18 @@ class Job:
             self._error = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
         self.ended_at = time.monotonic()
 
+    def _state(self) -> Literal["running", "failed", "done"]:
+        if self.ended_at is None:
+            return "running"
+        return "failed" if self._error else "done"
+
     def document(self) -> dict[str, Any]:
         """Describe the job for the page."""
-        state: Literal["running", "failed", "done"] = (
-            "running" if self.ended_at is None else "failed" if self._error else "done"
-        )
         return {
             "id": self.number,
             "operation": self.operation,
             "operator": self._operator.name,
-            "state": state,
+            "state": self._state(),
             "since": timestamp(self._since),
             "lines": list(self._lines),
             "progress": self.progress(),

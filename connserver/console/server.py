@@ -84,7 +84,9 @@ class ConsoleServer(WebServer):
         self.is_secure = tls() is not None
         self._is_dev = console.config.local.open_login
         self.operations = DEV_OPERATIONS if self._is_dev else OPERATIONS
-        sources = ["'self'", *(connect_sources(console.config) if self._is_dev else ())]
+        sources = ["'self'"]
+        if self._is_dev:
+            sources += connect_sources(console.config)
         self.headers = HEADERS | {"Content-Security-Policy": POLICY.format(" ".join(sources))}
         self._tls = tls
         self._on_use = on_use
@@ -96,7 +98,9 @@ class ConsoleServer(WebServer):
         path = find(PAGE, target)
         if self._is_dev:
             return LIBRARY_FILE if target == f"/{LIBRARY.as_posix()}" else path
-        return None if path is None or path.resolve().is_relative_to(PLAYGROUND) else path
+        if path is not None and path.resolve().is_relative_to(PLAYGROUND):
+            return None
+        return path
 
     def record_use(self) -> None:
         """Note that an operator is active, which postpones the idle shutdown."""
@@ -119,8 +123,13 @@ class _Handler(WebHandler):
     protocol_version = "HTTP/1.1"
     server: ConsoleServer
 
+    @property
+    def _has_trusted_host(self) -> bool:
+        """Whether DNS rebinding is ruled out, by the certificate or by the form of the `Host` header."""
+        return self.server.is_secure or self.is_for_this_machine
+
     def do_GET(self) -> None:
-        if not (self.server.is_secure or self.is_for_this_machine):
+        if not self._has_trusted_host:
             self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
             return
         path = self.server.find_file(self.path)
@@ -162,7 +171,8 @@ class _Handler(WebHandler):
     def _read_arguments(self) -> dict[str, Any]:
         """Parse the body. It is read even if the request is rejected, to keep the connection usable."""
         length = self.headers.get("Content-Length", "")
-        if not length.isascii() or not length.isdecimal() or int(length) > MAX_REQUEST_BYTES:
+        is_number = length.isascii() and length.isdecimal()
+        if not is_number or int(length) > MAX_REQUEST_BYTES:
             self.close_connection = True
             text = f"the request needs a Content-Length of at most {MAX_REQUEST_BYTES} bytes"
             raise Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "bad_argument", text)
@@ -177,9 +187,10 @@ class _Handler(WebHandler):
         return arguments
 
     def _check_origin(self) -> None:
-        address = f"{'https' if self.server.is_secure else 'http'}://{self.headers.get('Host', '')}"
-        is_own = self.server.is_secure or self.is_for_this_machine
-        if not is_own or self.headers.get("Origin", "").lower() != address.lower():
+        scheme = "https" if self.server.is_secure else "http"
+        own_origin = f"{scheme}://{self.headers.get('Host', '')}"
+        is_same_origin = self.headers.get("Origin", "").lower() == own_origin.lower()
+        if not self._has_trusted_host or not is_same_origin:
             text = "cross-origin requests to the console are not allowed"
             raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
 
@@ -189,9 +200,8 @@ class _Handler(WebHandler):
             operator, session_pass = self.server.access.log_in(str(arguments.get("token", "")))
             self.server.console.log.add(operator.name, operator.role, "login", {}, "")
             return {**self._identity(operator), "pass": session_pass}
-        operator = self.server.access.operator_of(
-            self.headers.get("Authorization", "").removeprefix("Bearer ")
-        )
+        session_pass = self.headers.get("Authorization", "").removeprefix("Bearer ")
+        operator = self.server.access.operator_of(session_pass)
         self.server.record_use()
         operations = self.server.operations
         if name == "operations":

@@ -192,7 +192,7 @@ class _Recovery:
                 continue  # it does not answer
             if observed.is_serving and not observed.has_new_environment:
                 continue  # it has never left the previous environment
-            if not self._succeeds(Step(action, step.machine, is_undo=True)):
+            if not self._try_step(Step(action, step.machine, is_undo=True)):
                 return False
         return True
 
@@ -206,10 +206,10 @@ class _Recovery:
             elif among is not None:
                 steps = [step for step in steps if step in among]
             for step in steps:
-                self._succeeds(step)
+                self._try_step(step)
         return len(self.problems) == earlier_problems
 
-    def _succeeds(self, step: Step) -> bool:
+    def _try_step(self, step: Step) -> bool:
         self.has_stopped |= step.action is Action.STOP
         try:
             self._machines.perform(step)

@@ -71,8 +71,11 @@ def is_down(admin: Admin) -> bool:
 
 def is_lost(admin: Admin) -> bool:
     """Whether no node can use the database, so that the workers must refill the new one."""
-    is_local = is_embedded(admin) and not is_shared(admin.config)
-    return is_down(admin) and (is_local or not _is_reached(admin))
+    if not is_down(admin):
+        return False
+    if is_embedded(admin) and not is_shared(admin.config):
+        return True  # no other machine uses it
+    return not _is_reached(admin)
 
 
 def awaits_history(admin: Admin) -> bool:
@@ -151,9 +154,10 @@ def move_archive(
             replace_file(dsn_file, f"{dsn}\n", owner=admin.locations.owner)
     require_access([dsn_file], admin.locations.owner)
     first = OperationRecord(KIND, "archive", 1, 2, COPYING)
-    run_detached(
-        admin, first, move_task, [str(dsn_file.absolute()), *([REFILL] if refills else [])], progress=progress
-    )
+    arguments = [str(dsn_file.absolute())]
+    if refills:
+        arguments.append(REFILL)
+    run_detached(admin, first, move_task, arguments, progress=progress)
 
 
 def follow_running_move(admin: Admin, progress: Progress) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import stat
 from collections.abc import Callable, Collection
 from pathlib import Path
 
@@ -38,13 +39,12 @@ def renewal_problem(config: ClusterConfig, owner: Owner) -> str:
     if key is None or not _is_certbots(key) or owner.uid == 0:
         return ""
     status = key.stat()
-    is_own_certbot = resolve(key).parent.stat().st_uid == owner.uid
-    if (
-        status.st_uid != owner.uid
-        or is_own_certbot
-        or (status.st_gid == owner.gid and status.st_mode & 0o040)
-    ):
+    if status.st_uid != owner.uid:
         return ""
+    if resolve(key).parent.stat().st_uid == owner.uid:
+        return ""  # the account runs certbot itself, and so owns the next key too
+    if status.st_gid == owner.gid and status.st_mode & stat.S_IRGRP:
+        return ""  # the next key gets the same group
     commands = ", ".join(
         f"`{shlex.join(words)}`" for words in (["chown", "root", str(key)], *_group_commands(key, owner))
     )
@@ -61,19 +61,28 @@ def _group_commands(file: Path, owner: Owner) -> list[list[str]]:
 
 
 def _granting_commands(files: Collection[Path], owner: Owner) -> list[list[str]]:
-    commands, directories = [], set[Path]()
+    commands: list[list[str]] = []
+    directories: set[Path] = set()
     for file in files:
         directories.update(file.parents, file.resolve().parents)
-        if not file.stat().st_mode & 0o004:
-            is_renewed = _is_certbots(file)
-            commands += _group_commands(file, owner) if is_renewed else [["chown", name_of(owner), str(file)]]
+        if file.stat().st_mode & stat.S_IROTH:
+            continue  # only a directory is in the way
+        if _is_certbots(file):
+            commands += _group_commands(file, owner)
+        else:
+            commands.append(["chown", name_of(owner), str(file)])
     closed = sorted(str(path) for path in directories if not _can_enter(path.stat(), owner))
-    return [*commands, *([["chmod", "o+x", *closed]] if closed else [])]
+    if closed:
+        commands.append(["chmod", "o+x", *closed])
+    return commands
 
 
 def _can_enter(directory: os.stat_result, owner: Owner) -> bool:
-    bit = 0o100 if directory.st_uid == owner.uid else 0o010 if directory.st_gid == owner.gid else 0o001
-    return bool(directory.st_mode & bit)
+    if directory.st_uid == owner.uid:
+        return bool(directory.st_mode & stat.S_IXUSR)
+    if directory.st_gid == owner.gid:
+        return bool(directory.st_mode & stat.S_IXGRP)
+    return bool(directory.st_mode & stat.S_IXOTH)
 
 
 def require_access(files: Collection[Path], owner: Owner) -> None:
@@ -90,7 +99,9 @@ def hand_over_secrets(config: ClusterConfig, owner: Owner, say: Callable[[str], 
     for file in _unreadable(existing_secrets(config), owner):
         with write_errors(file):
             real = resolve(file)
-            if real.is_relative_to(resolve(config.file.parent)) and give_file(real, owner):
+            if not real.is_relative_to(resolve(config.file.parent)):
+                continue
+            if give_file(real, owner):
                 say(f"{file} now belongs to {name_of(owner)}")
 
 

@@ -136,10 +136,10 @@ def plan_change(
     config = with_safe_defaults(config)  # the number of machines may have changed
     text, first = shared_text(config), next(iter(running.values()))
     # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
-    is_single = len(config.nodes) == 1 and config.local.node is not None
-    if is_one_machine(first.nodes) != is_one_machine(config.nodes) and not (
-        is_single and is_one_machine(first.nodes)
-    ):
+    was_one_machine = is_one_machine(first.nodes)
+    changes_transport = was_one_machine != is_one_machine(config.nodes)
+    leaves_single_node = was_one_machine and len(config.nodes) == 1 and config.local.node is not None
+    if changes_transport and not leaves_single_node:
         raise ClusterError(
             "nodes.host: a change between one machine and several requires stopping the whole cluster. "
             "Nothing was changed"
@@ -151,16 +151,17 @@ def plan_change(
     locally_changed = [node for node, old in staying.items() if differences(with_shared(old, text), config)]
     needs_restart = read_at_start(config) != read_at_start(with_shared(config, active_text))
     up_to_date = {digest} if needs_restart else {digest, active.digest}
+    restarting = []
+    for node, settings in active.nodes.items():
+        is_outdated = node in listed_nodes and settings.running not in up_to_date
+        if is_outdated or node in locally_changed:
+            restarting.append(node)
     return SettingsChange(
         config=config,
         text=text,
         replaces=active.number,
         differences=list({str(each): each for changes in per_node for each in changes}.values()),
-        nodes=[
-            node
-            for node, settings in active.nodes.items()
-            if node in locally_changed or (node in listed_nodes and settings.running not in up_to_date)
-        ],
+        nodes=restarting,
         locally_changed=locally_changed,
     )
 
@@ -191,10 +192,11 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     protect_last_copies(admin, [[node] for node in change.nodes])
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
-        for node in running if file_text else ():
-            stored = stored_settings(folder / node)
-            rollback.callback(_report_file, admin, node, stored.base or stored.file)
-            _report_file(admin, node, file_text)
+        if file_text:
+            for node in running:
+                stored = stored_settings(folder / node)
+                rollback.callback(_report_file, admin, node, stored.base or stored.file)
+                _report_file(admin, node, file_text)
         if change.locally_changed:
             rollback.callback(write_settings, folder, running)
             write_settings(folder, {**running, **dict.fromkeys(change.locally_changed, change.config)})
@@ -266,12 +268,15 @@ def _observe_restarts(
 
 def _waiting(snapshot: Snapshot | None, reason: str, remaining: list[str], restarting: set[str]) -> Waiting:
     """Allow time for loading the game data only to a restarting node that still answers."""
-    gone = [node for node in snapshot.status.nodes if node.state in GONE] if snapshot else []
+    gone = []
+    if snapshot is not None:
+        gone = [node for node in snapshot.status.nodes if node.state in GONE]
     if restarting - {node.name for node in gone}:
         return Waiting(reason, READY_TIMEOUT_S)
     for node in gone:
         is_named = re.search(rf"\b{re.escape(node.name)}\b", reason)  # also as part of a process's name
-        if node.state == "dead" and (is_named or node.name in restarting or remaining == [node.name]):
+        is_awaited = is_named or node.name in restarting or remaining == [node.name]
+        if node.state == "dead" and is_awaited:
             problem = describe_absence(node)
             return Waiting(reason if problem in reason else problem, DEAD_TIMEOUT_S)
     return Waiting(reason, STALL_TIMEOUT_S)
@@ -319,4 +324,6 @@ def _why_not_done(snapshot: Snapshot, node: str, at_restart: Status) -> str:
         )
     if settings is None or settings.running != active.digest:
         return f"{node} has not restarted yet"
-    return why_not_ready(status, node) or (f"{node} is taking its groups back" if settings.turn else "")
+    if reason := why_not_ready(status, node):
+        return reason
+    return f"{node} is taking its groups back" if settings.turn else ""

@@ -145,12 +145,14 @@ class _NodeChange:
         self._status = self._list.status
         self._groups = len(self._status.groups)
         self._active = {node.name: node for node in self._list.active.nodes}
+        """The nodes in the running cluster's settings."""
         self._written = {node.name: node for node in self._list.file.nodes}
+        """The nodes in this machine's cluster.toml."""
         self._nodes = dict(self._active)
         """The node list after the change."""
         self._added = self._removed = ""
         self._history_since = 0.0
-        """The last report of it. The final status may have none, because the nodes have just restarted."""
+        """When the change history begins. The final status may not say, because the nodes have restarted."""
 
     def add(self, name: str, address: str) -> None:
         """Add a node. If the cluster already has it at this address, at most the file changes."""
@@ -160,7 +162,8 @@ class _NodeChange:
             return node.host == host and port in (None, node.gossip_port) and not node.leaving
 
         if name in self._active:
-            if not has_address(node := self._active[name]):
+            node = self._active[name]
+            if not has_address(node):
                 detail = "which is being removed" if node.leaving else "with a different address"
                 raise ClusterError(f"node {name} already exists, {detail}: choose another name")
         elif name in self._written and has_address(self._written[name]):
@@ -199,8 +202,9 @@ class _NodeChange:
         lines = forecast_from(self._status, leaving).after(added=added, removed=removed)
         if self._has_begun():
             self._say("The cluster already has this change.")
-            for line in lines if removed else ():
-                self._say(line)
+            if removed:
+                for line in lines:
+                    self._say(line)
             return
         edit = self._list.plan([*self._nodes.values()], added=self._added, removed=self._removed)
         if self._nodes == self._active:

@@ -65,7 +65,9 @@ def split_group(
         new = _start_split(admin, status, group, approve)
     elif pending.subject == f"group {group}":
         progress.say(f"Group {group} is already being split.")
-        new = len(status.groups) - (pending.step > SPLIT_STEP)
+        new = len(status.groups)
+        if pending.step > SPLIT_STEP:  # the status already lists the new group
+            new -= 1
     else:
         raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
     progress.say(f"Waiting for the workers of group {new} to start")

@@ -75,7 +75,10 @@ class Notifier:
         self.retry_at = -inf
         self._node = node
         self._ticket = self._last_ticket = 0
-        self._was_able = self._was_first = self._is_outage = False
+        self._was_able = self._was_first = False
+        """As of the previous poll."""
+        self._is_outage = False
+        """Whether no host can deliver messages."""
         self._causes: dict[Key, _Cause] = {}
         self._seen_at: dict[Key, float] = {}
         self._ends: list[tuple[float, Key]] = []
@@ -97,7 +100,10 @@ class Notifier:
         self._adopt((notice for report in reports for notice in report.notices), now)
         others = [report for report in reports if report.ticket and report.node != self._node]
         self._last_ticket = max([self._ticket, *(report.ticket for report in others)])
-        self._ticket = (self._ticket or self._last_ticket + 1) if is_able and self._was_able else 0
+        if not (is_able and self._was_able):
+            self._ticket = 0
+        elif not self._ticket:
+            self._ticket = self._last_ticket + 1
         rank = self._ticket, self._node
         is_first = self._ticket > 0 and all(rank < (report.ticket, report.node) for report in others)
         self.is_sender = is_first and self._was_first
@@ -116,9 +122,11 @@ class Notifier:
             if alert.name == "notifier-failed" and self.failures:
                 continue  # it could only be delivered once it is over
             self._seen_at[key] = now
-            delay_s = CRITICAL_AFTER_S if alert.severity == "critical" else WARNING_AFTER_S
-            step = elapsed_s / (PLANNED_AFTER_S if is_planned else delay_s)
-            self._causes[key] = _Cause(alert, self._causes[key].progress + step if key in self._causes else 0)
+            progress = 0.0
+            if key in self._causes:
+                progress = self._causes[key].progress + elapsed_s / _delay_s(alert, is_planned=is_planned)
+            self._causes[key] = _Cause(alert, progress)
+        # An announced alert counts as present while its subject cannot be observed.
         hidden = None if is_starting else _hidden_subjects(status)
         self._seen_at |= {key: now for key in announced if hidden is None or key[1] in hidden}
         self._forget(announced, now)
@@ -147,12 +155,11 @@ class Notifier:
     def _forget(self, announced: set[Key], now: float) -> None:
         """Drop what is over. An alert that has ended while its message had to wait is still reported."""
         owes_message = self.is_sender or self._is_outage
-        self._causes = {
-            key: cause
-            for key, cause in self._causes.items()
-            if key not in announced
-            and (now - self._seen_at[key] < END_AFTER_S.first or (owes_message and cause.progress >= 1))
-        }
+        for key, cause in list(self._causes.items()):
+            is_recent = now - self._seen_at[key] < END_AFTER_S.first
+            is_owed = owes_message and cause.progress >= 1
+            if key in announced or not (is_recent or is_owed):
+                del self._causes[key]
         self._seen_at = {key: self._seen_at.get(key, now) for key in (*announced, *self._causes)}
         self._ends = [(at, key) for at, key in self._ends if now - at < FLAP_WINDOW_S]
 
@@ -181,6 +188,13 @@ class Notifier:
                 self._sent_at, self.failures = now, 0
                 if new.severity != "critical":
                     self._warned_at = now
+
+
+def _delay_s(alert: Alert, *, is_planned: bool) -> float:
+    """How long an alert must last before it is announced."""
+    if is_planned:
+        return PLANNED_AFTER_S
+    return CRITICAL_AFTER_S if alert.severity == "critical" else WARNING_AFTER_S
 
 
 def _is_stopping(status: Status) -> bool:

@@ -68,10 +68,14 @@ class NotifierJob:
             return
         if retry_now:
             self._notifier.retry_at = self._heartbeat_at = -inf
-        settings, (status, reports) = self._config.alerts, self._exchange()
-        error = self._notify(settings.webhook_file, status, reports) if settings.webhook_file else ""
+        settings = self._config.alerts
+        status, reports = self._exchange()
+        error = ""
+        if settings.webhook_file:
+            error = self._notify(settings.webhook_file, status, reports)
         # A broken webhook cannot report itself, but the missing heartbeat does.
-        if settings.heartbeat_file and status and is_served(status) and not error:
+        is_healthy = status is not None and is_served(status) and not error
+        if settings.heartbeat_file and is_healthy:
             self._send_heartbeat(settings.heartbeat_file)
         self.last_success = "sender" if self._notifier.is_sender else ""
         self.problem = f"Alerts are not delivered: {error}." if error else self._heartbeat_error
@@ -88,19 +92,31 @@ class NotifierJob:
         """Send a message if one is due. Returns why the webhook does not work, or ""."""
         notifier, now = self._notifier, self._now()
         published = notifier.report
+        webhook = None
+        file_error = ""
         try:
-            webhook, file_error = Webhook(file), ""
+            webhook = Webhook(file)
         except NotDelivered as error:
-            webhook, file_error = None, str(error)
+            file_error = str(error)
         is_only_host = self._config.host_nodes == self._config.nodes
-        notifier.elect(reports, now, is_able=bool(webhook and (status or is_only_host)))
-        notifier.observe(status.alerts if status else [NO_GOSSIP] if is_only_host else [], status, now)
-        if webhook and (changes := notifier.due(now)):
-            self._post(webhook, changes)
+        alerts: list[Alert] = []
+        if status is not None:
+            alerts += status.alerts
+        elif is_only_host:
+            alerts.append(NO_GOSSIP)
+        knows_alerts = status is not None or is_only_host
+        notifier.elect(reports, now, is_able=webhook is not None and knows_alerts)
+        notifier.observe(alerts, status, now)
+        if webhook is not None:
+            changes = notifier.due(now)
+            if changes:
+                self._post(webhook, changes)
         if notifier.report != published:
             self._exchange()  # at once, or a successor would repeat the message if this host died now
         self._store(notifier.report.notices)
-        return file_error or (self._webhook_error if notifier.failures else "")
+        if file_error:
+            return file_error
+        return self._webhook_error if notifier.failures else ""
 
     def _post(self, webhook: Webhook, changes: list[Change]) -> None:
         try:

@@ -95,9 +95,8 @@ def name_scans(kinds: PartKinds, text: str) -> list[NameScan]:
         return []
     scans = [NameScan(kind, folded(text), _read_account, is_account=True) for kind in kinds.account_names]
     scans += [NameScan(kind, text[:MAX_SEARCH_CHARS], _read_card) for kind in kinds.cards]
-    if (
-        kinds.cards and kinds.user and _is_guest_name(folded(text))
-    ):  # computed from the login name, and not stored
+    # A guest's default name is computed from the login name, and not stored.
+    if kinds.cards and kinds.user and _is_guest_name(folded(text)):
         scans.append(NameScan(kinds.user, GUEST_PREFIX, _read_guest, ignore_accents=False))
     return scans
 
@@ -123,8 +122,12 @@ def read_names(admin: Admin, kinds: PartKinds, users: Collection[str]) -> dict[s
             shown = {user: default_display_name(user) for user in users if user.startswith(GUEST_PREFIX)}
         for stored in objects:
             user, name = _read_card(stored)
-            if name:
-                (shown if stored.kind in kinds.cards else accounts)[user] = name
+            if not name:
+                continue
+            if stored.kind in kinds.cards:
+                shown[user] = name
+            else:
+                accounts[user] = name
     return {user: PlayerNames(user, accounts.get(user, ""), shown.get(user, "")) for user in users}
 
 
@@ -135,8 +138,9 @@ def find_by_chosen_name(admin: Admin, kinds: PartKinds, name: str) -> list[str]:
     candidate could make another one look unique.
     """
     account = find_account(admin, name) if kinds.account_names else None
-    shown_as = islice(_find_by_display_name(admin, kinds, name), MAX_CANDIDATES + 1)
-    return [*dict.fromkeys([*([account.user] if account else []), *shown_as])]
+    users = [account.user] if account else []
+    users += islice(_find_by_display_name(admin, kinds, name), MAX_CANDIDATES + 1)
+    return list(dict.fromkeys(users))
 
 
 def _find_by_display_name(admin: Admin, kinds: PartKinds, name: str) -> Iterator[str]:
@@ -147,9 +151,8 @@ def _find_by_display_name(admin: Admin, kinds: PartKinds, name: str) -> Iterator
         for user, chosen in map(scan.read, scan.rows(admin)):
             if folded(chosen) != wanted:
                 continue
-            # A guest may have replaced the default name.
-            if scan.kind in kinds.cards or read_names(admin, kinds, [user])[user].display_name in (
-                "",
-                chosen,
-            ):
-                yield user
+            if scan.kind not in kinds.cards:
+                current = read_names(admin, kinds, [user])[user].display_name
+                if current and current != chosen:
+                    continue  # this guest has replaced the default name
+            yield user

@@ -51,38 +51,45 @@ def list_unclaimed(admin: Admin) -> SaleList:
 @operation("purchase.recover", OPERATOR, Effect.CHANGES, in_console=False)
 def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> SaleList:
     """Look up an order, and give what nobody has received to `user`, or else keep it for its buyer."""
-    from connserver.parts.purchases.kinds import owner_name
-
     shop = shop_of(admin, store)
     sales = _look_up(admin, shop, store, order)
-    rows = []
-    for sale in sales or [entry["sale"] for entry in _find_listed(admin, shop, store, order)]:
-        owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
-        state = _call(admin, *owner, f"{shop}.report-sale", store=store, sale=sale, is_requested=bool(sales))[
-            "result"
-        ]
-        if user and state in UNCLAIMED:
-            _call(admin, "user", user, f"{shop}.assign", store=store, transaction=sale["id"])
-            state = "delivered"
-        player = ""
-        if record := _call(admin, *owner, f"{shop}.find-holder")["record"]:
-            with suppress(NotFound):  # the player was erased
-                player = read_object(admin, parse_oid(record)).fields["player"]
-        rows.append(replace(_row(store, sale, state), player=player))
-    if not rows:
+    is_from_store = bool(sales)
+    if not is_from_store:  # the store's search does not find it, but the game may have it on its list
+        sales = [entry["sale"] for entry in _find_listed(admin, shop, store, order)]
+    if not sales:
         raise NotFound(f"{store} has no order {order} for this game; copy the number from the invoice")
-    return SaleList(rows)
+    return SaleList(
+        [_recover_sale(admin, shop, store, sale, user, is_from_store=is_from_store) for sale in sales]
+    )
+
+
+def _recover_sale(
+    admin: Admin, shop: str, store: str, sale: dict[str, Any], user: str, *, is_from_store: bool
+) -> SaleRow:
+    from connserver.parts.purchases.kinds import owner_name
+
+    owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
+    reply = _call(admin, *owner, f"{shop}.report-sale", store=store, sale=sale, is_requested=is_from_store)
+    state = reply["result"]
+    if user and state in UNCLAIMED:
+        _call(admin, "user", user, f"{shop}.assign", store=store, transaction=sale["id"])
+        state = "delivered"
+    player = ""
+    record = _call(admin, *owner, f"{shop}.find-holder")["record"]
+    if record:
+        with suppress(NotFound):  # the player was erased
+            player = read_object(admin, parse_oid(record)).fields["player"]
+    return replace(_row(store, sale, state), player=player)
 
 
 @operation("purchase.dismiss", OPERATOR, Effect.CHANGES, in_console=False)
 def dismiss_order(admin: Admin, store: Name, order: Name) -> SaleList:
     """Take an order off the list, so that the server does not deliver it by itself."""
     shop = shop_of(admin, store)
-    entries = _find_listed(admin, shop, store, order) or [  # Apple's reports lack the invoice's number
-        entry
-        for sale in _look_up(admin, shop, store, order)
-        for entry in _find_listed(admin, shop, store, sale["id"])
-    ]
+    entries = _find_listed(admin, shop, store, order)
+    if not entries:  # Apple's reports lack the invoice's number, so ask the store for the sales' IDs
+        for sale in _look_up(admin, shop, store, order):
+            entries += _find_listed(admin, shop, store, sale["id"])
     if not entries:
         raise NotFound(f"the order {order} of {store} is not in `cs-cluster purchase list`")
     for entry in entries:
@@ -95,7 +102,7 @@ def shop_of(admin: Admin, store: str) -> str:
     parts = (part.rpartition(".") for part in find_parts(admin, 0, "find-order"))
     shops = {name: shop for shop, _, name in parts}
     if store not in shops:
-        _shops(admin)
+        _shops(admin)  # raises a better error if the game has no stores at all
         raise ClusterError(f"the game has no store named {store}; use one of: {', '.join(shops)}")
     return shops[store]
 

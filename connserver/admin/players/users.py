@@ -280,7 +280,7 @@ def reset_password(
     """
     account = find_account(admin, user)
     if account is None:
-        roles = change_roles.function(admin, user)
+        roles = change_roles.function(admin, user)  # changes nothing, but tells whether the user exists
         if not roles.known:
             raise NotFound(
                 f"no user has the login name or account name {user!r}; look for it with `cs-cluster user "

@@ -41,16 +41,20 @@ def memory_warnings(config: ClusterConfig) -> list[str]:
     local = [sizes[group] for node in config.host_nodes for group in groups_on(config, node.name, sizes)]
     limit = config.limits.worker_memory_mb << 20
     warnings = [*limit_warnings(sizes, limit), *host_warnings(local, total, scope)]
-    if not warnings and (sizes or limit) and (advice := limit_advice(config)):
-        warnings.append(advice)
-    return warnings
+    if warnings:
+        return warnings
+    if not sizes and not limit:
+        return []  # a new or small game needs no advice yet
+    advice = limit_advice(config)
+    return [advice] if advice else []
 
 
 def limit_advice(config: ClusterConfig) -> str:
     """Explain that `worker_memory_mb` does not protect this machine; "" if it does."""
     groups = current_group_count(config)
     workers = sum(len(groups_on(config, node.name, range(groups))) for node in config.host_nodes)
-    (total, scope), limit = total_memory(), config.limits.worker_memory_mb
+    total, scope = total_memory()
+    limit = config.limits.worker_memory_mb
     if not workers or is_protective(limit << 20, total, workers):
         return ""
     problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
@@ -63,8 +67,10 @@ def limit_advice(config: ClusterConfig) -> str:
 
 def limit_warnings(sizes: Mapping[int, GroupSize], limit: int) -> Iterator[str]:
     """Describe each group that would raise a memory alert under `limit`, or not start at all."""
+    if not limit:
+        return
     reserve = limit // MEMORY_RESERVE_SHARE
-    for group, size in sorted(sizes.items()) if limit else ():
+    for group, size in sorted(sizes.items()):
         needed = EMPTY_WORKER_BYTES + size.memory
         if needed > limit + overdraft(limit) // 2:
             effect = "its workers cannot start"
