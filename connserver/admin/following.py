@@ -88,7 +88,10 @@ def follow_operations(
                 problem = problem if operations else "the cluster does not list the operation"
             yield Waiting(problem, BLOCKED_TIMEOUT_S if problem else inf)
 
+    if every_s is None:
+        every_s = POLL_INTERVAL_S
     with continuing(say):
-        if blocked := follow(admin.clock, observe(), POLL_INTERVAL_S if every_s is None else every_s):
+        blocked = follow(admin.clock, observe(), every_s)
+        if blocked:
             raise ClusterError(f"{blocked.reason}. {CONTINUES}")
     return status

@@ -40,7 +40,9 @@ def tail(folder: Path, processes: Collection[str], count: int, *, follow: bool) 
     files = _open_logs(folder, processes)
     existing = _read_merged(files.values())
     yield from existing[max(0, len(existing) - count) :]
-    for _ in attempts(time, every_s=POLL_INTERVAL_S) if follow else ():
+    if not follow:
+        return
+    for _ in attempts(time, every_s=POLL_INTERVAL_S):
         files = _open_logs(folder, processes) | files  # processes may have started since
         yield from _read_merged(files.values())
 

@@ -84,7 +84,8 @@ def follow(
         stalled_s = clock.monotonic() - stalled_since
         if stalled_s >= waiting.stall_timeout_s:
             break
-        if report and waiting.reason and stalled_s >= REPORT_DELAY_S and not is_reported:
+        is_due = stalled_s >= REPORT_DELAY_S and not is_reported
+        if report and waiting.reason and is_due:
             report(waiting.reason)
             is_reported = True
     return previous

@@ -150,7 +150,11 @@ class TerminalProgress(ChangingText):
 
 def styled(state: str) -> RenderableType:
     """A state as text in green, yellow or red."""
-    style = "green" if state in GOOD else "bold red" if state in BAD else "yellow"
+    style = "yellow"
+    if state in GOOD:
+        style = "green"
+    elif state in BAD:
+        style = "bold red"
     return words(on_one_line(state), style)
 
 

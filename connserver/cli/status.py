@@ -221,7 +221,9 @@ def _duration(days: float) -> str:
 
 
 def _time_left(days: float | None) -> str:
-    return "" if days is None else f", full in {_duration(days)}" if days else ", full"
+    if days is None:
+        return ""
+    return f", full in {_duration(days)}" if days else ", full"
 
 
 def _alert_line(alert: Alert) -> RenderableType:
@@ -284,7 +286,9 @@ def _process_reason(process: ProcessStatus) -> str:
     crash = process.last_end
     if crash.startswith(EXTERNAL_KILLS):
         crash = crash.partition(LAST_LINE)[0]  # the log does not explain such an exit
-    return process.reason or (f"restarted after: {crash}" if crash else "")
+    if process.reason:
+        return process.reason
+    return f"restarted after: {crash}" if crash else ""
 
 
 def _gateway_table(gateways: Sequence[GatewayStatus]) -> RenderableType:

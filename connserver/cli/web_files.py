@@ -78,12 +78,15 @@ def _report(publication: Publication, *, as_json: bool) -> int:
     """Print what each node serves. The exit status is 1 if one has a problem."""
     if as_json:
         print_json(publication)
-    for node in () if as_json else publication.nodes:
-        if node.problem:
-            echo(
-                f"{node.node} may be out of date, and catches up automatically once this is fixed: "
-                f"{node.problem}"
-            )
-        else:
-            echo(f"{node.node} serves {f'version {node.version}' if node.version else 'its own directory'}")
+    else:
+        for node in publication.nodes:
+            if node.problem:
+                echo(
+                    f"{node.node} may be out of date, and catches up automatically once this is fixed: "
+                    f"{node.problem}"
+                )
+            elif node.version:
+                echo(f"{node.node} serves version {node.version}")
+            else:
+                echo(f"{node.node} serves its own directory")
     return int(any(node.problem for node in publication.nodes))

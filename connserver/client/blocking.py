@@ -43,7 +43,9 @@ class Received:
 def encoding_of(text: str) -> Encoding:
     """The encoding that a gateway detects for this text."""
     first = text.lstrip()[:1]
-    return Encoding.XML if first == "<" else Encoding.JSON if first == "{" else Encoding.CLASSIC
+    if first == "<":
+        return Encoding.XML
+    return Encoding.JSON if first == "{" else Encoding.CLASSIC
 
 
 class Client:

@@ -198,8 +198,9 @@ class Room(Shares[S]):
             return
         self._is_member = True
         held, self._early_events = self._early_events, deque(maxlen=CLIENT_BUFFERED_EVENTS)
-        for message in () if fresh else held:
-            self._received(message)
+        if not fresh:
+            for message in held:
+                self._received(message)
 
     def _begin(self, seq: int, history: int) -> None:
         """Position the stream for a membership that began at `seq`, with up to `history` replayed events."""

@@ -325,7 +325,9 @@ class Session:
         if room._end_reason and self.rooms.get(room.name) is room:
             del self.rooms[room.name]
             self.live.discard(room.name)
-        for call in list(self.calls) if room._is_member or room._end_reason else ():
+        if not room._is_member and not room._end_reason:
+            return
+        for call in list(self.calls):
             if call.found is room and call.reply is not None:
                 self.calls.remove(call)
                 if call.ticket:

@@ -56,8 +56,9 @@ class Shares(Generic[S]):
         shared = cast(Message, self.shared)
         listeners = self._listeners.setdefault(field, [])
         listeners.append(tell)
-        for entry in _entries({field: shared[field]}) if field in shared else ():
-            tell(SharedChange(*entry, _copy(self._value_at(*entry)), None))
+        if field in shared:
+            for entry in _entries({field: shared[field]}):
+                tell(SharedChange(*entry, _copy(self._value_at(*entry)), None))
 
         def stop() -> None:
             if tell in listeners:
@@ -144,11 +145,8 @@ class Shares(Generic[S]):
         updated, gone, splices = change.get("set"), change.get("gone"), change.get("splice")
         entries = _entries(updated) if isinstance(updated, dict) else []
         paths = list(gone) if isinstance(gone, list) else []
-        paths += (
-            [splice[0] for splice in splices if isinstance(splice, list) and splice]
-            if isinstance(splices, list)
-            else []
-        )
+        if isinstance(splices, list):
+            paths += [splice[0] for splice in splices if isinstance(splice, list) and splice]
         for path in paths:
             match path:
                 case [field, key, *_]:

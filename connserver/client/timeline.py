@@ -111,12 +111,16 @@ class Timeline:
         render, step = now - self._behind, self._step
         is_exact = bool(t) and not is_full and not is_volatile
         if is_exact:
-            start, end = previous if follows else t - step, t
+            start = previous if follows else t - step
+            end = t
+        elif t:
+            start = render
+            end = max(t, render + step / 2)
         else:
-            start, end = render, max(t, render + step / 2) if t else render + BEHIND_STEPS * step
-        return Timing(
-            render, start, end, now, before, jumped, follows and not is_reset, is_exact, is_reset, t, step
-        )
+            start = render
+            end = render + BEHIND_STEPS * step
+        is_timely = follows and not is_reset
+        return Timing(render, start, end, now, before, jumped, is_timely, is_exact, is_reset, t, step)
 
     def _measure(self, sample: float, gap: float) -> None:
         if gap < PAUSE_S:

@@ -193,7 +193,8 @@ class RepeatThrottle:
         if repeated is None:
             self._notes[note] = _RepeatState(now + MIN_REPEAT_INTERVAL_S, MIN_REPEAT_INTERVAL_S)
             return True
-        if repeated.shown < (1 if note.level == "error" else MAX_IMMEDIATE_REPEATS):
+        max_shown = 1 if note.level == "error" else MAX_IMMEDIATE_REPEATS
+        if repeated.shown < max_shown:
             repeated.shown += 1
             return True
         repeated.suppressed += 1

@@ -51,10 +51,12 @@ def prepare_database(admin: Admin, dsn: str) -> None:
     cluster, own_id = admin.config.cluster, stored_cluster_id(admin.config)
     with connect(dsn, "move", Bounds()) as connection, storage_errors(dsn):
         owner = read_owner(connection, dsn, own_id) if own_tables(connection) else None
-    if owner and owner.cluster_id != own_id and (owner.cluster_id or owner.last_write):
-        raise ClusterError(
-            f"PostgreSQL ({describe_dsn(dsn)}) has other game data; move the archive to an empty database"
-        )
+    if owner is not None:
+        is_used = bool(owner.cluster_id or owner.last_write)
+        if is_used and owner.cluster_id != own_id:
+            raise ClusterError(
+                f"PostgreSQL ({describe_dsn(dsn)}) has other game data; move the archive to an empty database"
+            )
     ensure_schema(dsn, cluster.name, cluster.partition_groups, level=admin.call(GetStatus()).level)
 
 
@@ -64,22 +66,28 @@ def missing_groups(status: Status, dsn: str) -> list[int]:
         stored = {
             row[0]: row[1] for row in connection.execute("SELECT group_id, archived_op FROM partition_groups")
         }
-    return [
-        group.id
-        for group in status.groups
-        if stored.get(group.id, 0) < min(filter(None, (each.archived for each in group.members)), default=0)
-    ]
+    missing = []
+    for group in status.groups:
+        reported_ops = [replica.archived for replica in group.members if replica.archived]
+        if stored.get(group.id, 0) < min(reported_ops, default=0):
+            missing.append(group.id)
+    return missing
 
 
 def wait_until_refilled(admin: Admin, dsn: str, progress: Progress) -> None:
     """Wait until the database has every group. Raises ClusterError if one cannot be written."""
 
     def observe() -> Iterator[Waiting]:
-        while missing := missing_groups(status := call_across_restart(admin, GetStatus()), dsn):
+        while True:
+            status = call_across_restart(admin, GetStatus())
+            missing = missing_groups(status, dsn)
+            if not missing:
+                return
             _require_current(admin, dsn)
             total = len(status.groups)
             progress.show(f"refilling the database: {total - len(missing)} of {total} groups are done")
-            if (group := status.groups[missing[0]]).state == "unavailable":
+            group = status.groups[missing[0]]
+            if group.state == "unavailable":
                 yield Waiting(f"group {group.id} is not served", FAILURE_TIMEOUT_S)
             elif status.storage.state == "down":
                 yield Waiting("some groups cannot write to it yet", FAILURE_TIMEOUT_S, missing)

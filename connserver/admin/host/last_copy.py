@@ -30,16 +30,17 @@ def protect_last_copies(
     """
     if stops is None:
         stops = [[node.name for node in admin.config.host_nodes]]
-    risks = iter(lambda: _find_risk(admin, stops), "")
-    if left := follow(
+    risks = iter(lambda: _find_risk(admin, stops), "")  # ends once there is no risk
+    unresolved = follow(
         admin.clock,
         (Waiting(risk, CHECKPOINT_TIMEOUT_S) for risk in risks),
         POLL_INTERVAL_S,
         report=lambda risk: say(f"Waiting for a checkpoint, because {risk}."),
-    ):
+    )
+    if unresolved:
         raise ClusterError(
-            f"nothing was stopped, because {left.reason}, and no checkpoint could be written: check the free "
-            f"disk space. {REPAIR_ARCHIVE}. To stop this host anyway, and "
+            f"nothing was stopped, because {unresolved.reason}, and no checkpoint could be written: check "
+            f"the free disk space. {REPAIR_ARCHIVE}. To stop this host anyway, and "
             "lose the game data unless the old database returns, run `cs-cluster down --allow-harm`"
         )
 
@@ -50,7 +51,8 @@ def _find_risk(admin: Admin, stops: Sequence[Collection[str]]) -> str:
     except ClusterError:
         return ""  # a host whose gossip processes do not answer must still be stoppable
     storage = admin.config.storage
-    if not (storage.dsn or storage.dsn_file) and disk_full_problem(admin.locations.storage_dir):
+    is_embedded = not (storage.dsn or storage.dsn_file)
+    if is_embedded and disk_full_problem(admin.locations.storage_dir):
         return ""  # the embedded PostgreSQL has its data, and only lacks the space to run
     for group in groups:
         if any(depends_on_archive(group, nodes) for nodes in stops) and not _is_archived(admin, group):
@@ -61,7 +63,8 @@ def _find_risk(admin: Admin, stops: Sequence[Collection[str]]) -> str:
 def _is_archived(admin: Admin, group: GroupStatus) -> bool:
     for node in (member.node for member in group.members if member.head):
         with suppress(ClusterError):
-            if (log := _inspect(admin, group.id, node)) and reaches_log(log.archive, log.base):
+            log = _inspect(admin, group.id, node)
+            if log is not None and reaches_log(log.archive, log.base):
                 return True
     return False
 

@@ -50,8 +50,12 @@ def install_libraries(paths: Sequence[Path], say: Callable[[str], None]) -> list
     content = b"".join(file.read_bytes() for file in declared.files if file.is_file())
     digest = sha256(content).hexdigest().encode()
     stamp = Path(sys.prefix, ".game-libraries")
-    if not declared.unmet() and (declared.is_checkable or (stamp.exists() and stamp.read_bytes() == digest)):
-        return []
+    if not declared.unmet():
+        if declared.is_checkable:
+            return []
+        was_installed = stamp.exists() and stamp.read_bytes() == digest
+        if was_installed:
+            return []
     if not os.access(sys.prefix, os.W_OK):  # pip would install them for this account only
         raise ClusterError(
             f"cannot install libraries, because {sys.prefix} is not writable; run this as its owner"

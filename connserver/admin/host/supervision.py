@@ -272,8 +272,11 @@ class _Monitor:
             self._reporter.stopping(records)
             return
         now = progress(records)
-        hopeless = now.hopeless or (self._has_all_nodes and bool(now.unserved))
-        if hopeless if not self._is_up else now.nothing_left:
+        if self._is_up:
+            has_failed = now.nothing_left
+        else:
+            has_failed = now.hopeless or (self._has_all_nodes and bool(now.unserved))
+        if has_failed:
             self._failure = now.reasons
             self._stop()
         elif not self._is_up and (failure := self._reporter.start_failure(records)):

@@ -46,8 +46,9 @@ class Bundle:
                     self._add(file, self._relative(file))
             else:
                 self.notes.append(f"The plugin {plugin.path} is outside the game's directory and not copied.")
+        folder = self._folder.resolve()
         for file in requirements_of(config).files:
-            if file.is_file() and file.is_relative_to(folder := self._folder.resolve()):
+            if file.is_file() and file.is_relative_to(folder):
                 self._add(file, file.relative_to(folder).as_posix())
         self._add_web_files(config)
 
@@ -79,7 +80,9 @@ class Bundle:
         if directory is None:
             return
         if directory.is_relative_to(self._folder):
-            for path, file in public_files(directory, config).items() if directory.is_dir() else ():
+            if not directory.is_dir():
+                return
+            for path, file in public_files(directory, config).items():
                 self._add(file, self._relative(directory / path))
         elif not PublishedFiles(config).manifest().files:  # a node downloads a published version by itself
             self.notes.append(

@@ -82,6 +82,7 @@ def compose(cluster: str, changes: Sequence[Change]) -> Message:
 
 
 def _position(change: Change) -> list[bool]:
+    """A sort key that puts FIRST_ALERTS before all others, in their order."""
     return [change.notice.name != name for name in FIRST_ALERTS]
 
 
@@ -156,7 +157,9 @@ def read_url(file: Path) -> str:
             url = unquoted(decode_text(file.read_bytes()))
             parts = urlsplit(url)
             is_safe = parts.scheme == "https" or (parts.scheme == "http" and _is_private(url))
-            if is_safe and parts.hostname and parts.port != 0 and re.fullmatch("[!-~]+", url):
+            has_address = bool(parts.hostname) and parts.port != 0
+            is_printable_ascii = re.fullmatch("[!-~]+", url) is not None
+            if is_safe and has_address and is_printable_ascii:
                 return url.partition("#")[0]
     except OSError as error:
         raise NotDelivered(f"{file} cannot be read: {error.strerror}; save the URL in it") from None

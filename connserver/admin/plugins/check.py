@@ -91,7 +91,9 @@ def find_providers(config: ClusterConfig) -> Iterator[ProviderUse]:
 
     for manifest in (read_manifest(plugin.path) for plugin in config.plugins):
         file = system.relative_path(manifest.folder / manifest.entry, config.file.parent)
-        for provider in import_plugin(manifest).providers if manifest.language == PYTHON else ():
+        if manifest.language != PYTHON:
+            continue
+        for provider in import_plugin(manifest).providers:
             settings = [scrub(text) for text in provider.development_settings()]
             yield ProviderUse(file, type(provider).__name__, list(provider.secrets), settings)
 

@@ -104,7 +104,8 @@ def _call_all_groups(
     """Send a request to every group, including any that a split adds in the meantime."""
     results: list[ResultT] = []
     try:
-        while (group := len(results)) < (group_count := len(admin.groups)):
+        while len(results) < (group_count := len(admin.groups)):
+            group = len(results)
             show(f"group {group + 1} of {group_count}")
             results.append(_call_through_failover(admin, request_for(group)))
     except ClusterError as error:

@@ -68,7 +68,12 @@ class Costs:
             return
         stack = stack[loop + 1 :]
         in_game = [frame for frame in stack if self._game_file(frame)]
-        activity = "game" if in_game else "server" if stack else "idle"
+        if in_game:
+            activity = "game"
+        elif stack:
+            activity = "server"
+        else:
+            activity = "idle"
         self._groups[group][activity] += samples
         if in_game:
             handler, line = in_game[0], in_game[-1]

@@ -178,9 +178,11 @@ class _Restore:
 
     def _inside(self, chunk: _Chunk, before: Fields | None, after: Fields | None) -> list[Tile]:
         """Return the tiles of the area that differ between two states of a chunk."""
-        n = self._layout.resolution
+        resolution = self._layout.resolution
         squares = ((tile, chunk.square_of(tile[1])) for tile in changed_tiles(before, after))
-        return [tile for tile, (x, y, _) in squares if self._layout.contains(x // n, y // n)]
+        return [
+            tile for tile, (x, y, _) in squares if self._layout.contains(x // resolution, y // resolution)
+        ]
 
     def _built_outside(self, chunk: _Chunk) -> dict[int, str]:
         """Describe the changed tiles of a chunk that are not restored, by `spot_of`."""

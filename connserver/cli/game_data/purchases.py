@@ -108,7 +108,10 @@ def recover_command(
     Example:
       cs-cluster purchase recover google GPA.3312-5521-0944-71203 --to alice
     """
-    if not (numbers := [*orders, *(_read_orders(file) if file else ())]):
+    numbers = list(orders)
+    if file:
+        numbers += _read_orders(file)
+    if not numbers:
         raise click.UsageError("give an order number, or a --file with order numbers in its first column")
     with admin(context) as cluster:
         shop_of(cluster, store)

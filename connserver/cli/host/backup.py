@@ -70,7 +70,9 @@ def backup_command(
     selection = Selection(**moment)
     if (selection.at or selection.before) and words[0] != "extract":
         raise click.UsageError("--at and --before apply only to `backup extract`")
-    if words == ("list",) and not shows_all and (history or no_web_files or _script_writes_list()):
+    may_name_file = words == ("list",) and not shows_all
+    has_write_options = history or no_web_files
+    if may_name_file and (has_write_options or _script_writes_list()):
         echo(
             "Writing a backup to ./list. To list the backups instead, run `cs-cluster backup list --all`.",
             err=True,

@@ -55,7 +55,9 @@ class AvatarInputs:
     def pending_steers(self) -> Iterator[tuple[float, int, int]]:
         """Yield the time and direction of each unacknowledged steer. `World.input` can send invalid ones."""
         for each in self._pending:
-            match each.args if each.method == STEER else None:
+            if each.method != STEER:
+                continue
+            match each.args:
                 case {"dx": int(dx), "dy": int(dy)} if dx in COMPONENTS and dy in COMPONENTS:
                     yield each.time, dx, dy
 
@@ -79,9 +81,9 @@ class AvatarInputs:
         return new.number
 
     def _write(self, each: _Input) -> bool:
-        return bool(self._zone) and self._link.send(
-            [self._zone, each.number, each.method, each.args, each.time]
-        )
+        if not self._zone:
+            return False
+        return self._link.send([self._zone, each.number, each.method, each.args, each.time])
 
     def hold(self, x: float, y: float) -> bool:
         """Hold the direction of a vector. Returns whether a steer is due for it."""
@@ -133,7 +135,9 @@ class AvatarInputs:
         self._pending = [each for each in self._pending if now - each.sent_at <= PENDING_S]
         is_steer, is_pending = move is not None and move.method == STEER, move in self._pending
         is_lost = self._is_move_unconfirmed and not is_pending
-        self._needs_steer |= (is_steer and is_lost) or self._is_turn_due()
+        has_lost_steer = is_steer and is_lost
+        if has_lost_steer or self._is_turn_due():
+            self._needs_steer = True
         # While a steer is unacknowledged, as in a failover, repeating it only adds movement to take back.
         if not (is_steer and is_pending) and now - self._steered_at >= STEER_REPEAT_S:
             self.steer_again()

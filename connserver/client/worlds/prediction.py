@@ -15,15 +15,16 @@ from connserver.protocol.staircases import IsFree, Pair
 
 def predict_steer(route: Route, time: float, dx: int, dy: int, speed: float, tiles: WorldMap) -> Route:
     """Return the route with which the server replaces `route` for a steer at `time`."""
-    start, n = max(time, route.start), tiles.resolution
+    start, resolution = max(time, route.start), tiles.resolution
     point = route.position(start)
     x, y = (
-        n * (round_within_tile(at, n) if is_heading(dx, dy) else to_units(at) / PRECISION) for at in point
+        resolution * (round_within_tile(at, resolution) if is_heading(dx, dy) else to_units(at) / PRECISION)
+        for at in point
     )
 
     def slide(is_free: IsFree) -> list[int]:
-        points = slide_on(is_free, x, y, dx, dy, speed * STEER_S * n)
-        return [round(start * 1000), round(speed * PRECISION), *(to_units(at / n) for at in points)]
+        points = slide_on(is_free, x, y, dx, dy, speed * STEER_S * resolution)
+        return [round(start * 1000), round(speed * PRECISION), *(to_units(at / resolution) for at in points)]
 
     if (elevation := elevation_of(point)) is None:
         return new_route(slide(lambda column, row: tiles._ground(column, row, 0)[1] is not False))
@@ -60,9 +61,9 @@ class _Sheet:
 
     def profile(self, route: Route) -> list[float]:
         """Return distances along a route, a tile apart, each followed by its elevation, in hundredths."""
-        n, samples = self._tiles.resolution, list[float]()
-        for step in range(1, ceil((route.end - route.start) * route.speed * n) + 1):
-            x, y = route.position(route.start + step / n / route.speed)
-            if level := self._levels.get((floor(x * n), floor(y * n))):
-                samples += step * PRECISION / n, self._tiles.origin[1] * PRECISION + level
+        resolution, samples = self._tiles.resolution, list[float]()
+        for step in range(1, ceil((route.end - route.start) * route.speed * resolution) + 1):
+            x, y = route.position(route.start + step / resolution / route.speed)
+            if level := self._levels.get((floor(x * resolution), floor(y * resolution))):
+                samples += step * PRECISION / resolution, self._tiles.origin[1] * PRECISION + level
         return samples

@@ -81,7 +81,11 @@ class WorldMap:
 
         `layer` is a name or an index into `layers`. The ID includes Tiled's flip flags.
         """
-        if layer not in (self.layers if isinstance(layer, str) else range(len(self.layers))):
+        if isinstance(layer, str):
+            has_layer = layer in self.layers
+        else:
+            has_layer = layer in range(len(self.layers))
+        if not has_layer:
             raise ValueError(
                 f"the map {self.name} has no layer {layer}; its layers are {', '.join(self.layers)}"
             )

@@ -28,7 +28,9 @@ def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
 
 def short(number: float) -> str:
     """Format a number with about three significant digits."""
-    return f"{number:,.0f}" if number >= 100 else f"{number:.1f}" if number >= 1 else f"{number:.2f}"
+    if number >= 100:
+        return f"{number:,.0f}"
+    return f"{number:.1f}" if number >= 1 else f"{number:.2f}"
 
 
 def explanation(results: Sequence[Result]) -> list[str]:

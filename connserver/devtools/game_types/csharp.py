@@ -227,7 +227,10 @@ def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str
         conversion = f"public static implicit operator {class_}({_class(numbered)} reply)"
         fields.append(f"{conversion} => new {class_}(reply.Fields);")
     constructor = f"public readonly Map Fields;\n\npublic {class_}(Map fields)\n{{\n    Fields = fields;\n}}"
-    return _block(f"public sealed class {class_}", [constructor, *(["\n".join(fields)] if fields else [])])
+    parts = [constructor]
+    if fields:
+        parts.append("\n".join(fields))
+    return _block(f"public sealed class {class_}", parts)
 
 
 def _room(game: Game, room: RoomKind) -> str:
@@ -324,7 +327,9 @@ def _arguments(method: Method) -> tuple[str, str]:
         expression = f"new Map({more} ?? new Map())"
     if required:
         expression = f"{expression.removesuffix('()')} {{ {', '.join(required)} }}"
-    return ", ".join(parameters), f"Given({', '.join([expression, *optional])})" if optional else expression
+    if optional:
+        expression = f"Given({', '.join([expression, *optional])})"
+    return ", ".join(parameters), expression
 
 
 def _argument(type_: Type, is_optional: bool) -> str:

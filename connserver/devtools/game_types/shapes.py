@@ -107,4 +107,6 @@ def unique_name(preferred: str, taken: Set[str]) -> str:
 def one_of(options: Iterable[Type]) -> Type:
     """Return the union of these types, simplified if possible."""
     distinct = tuple(dict.fromkeys(options))
-    return ANY if ANY in distinct else distinct[0] if len(distinct) == 1 else OneOf(distinct)
+    if ANY in distinct:
+        return ANY
+    return distinct[0] if len(distinct) == 1 else OneOf(distinct)

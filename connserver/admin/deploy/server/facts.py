@@ -126,18 +126,18 @@ def _with_findings(
             old_reads_settings=passes_probe(old, "settings", [config.file]),
         )
     is_live = facts.is_running and facts.new_runs_in_old
-    if is_live and not findings.stored_loads and (findings.lacks_migration_source or findings.refusal):
+    has_objection = findings.lacks_migration_source or bool(findings.refusal)
+    if is_live and has_objection and not findings.stored_loads:
         # The rehearsal could not load the stored versions, so its objection may not hold in the workers.
         _check_in_workers(game, config)
         return replace(facts, may_keep_environment=True)
     if refusal := findings.refusal.removesuffix(UNCHANGED):
-        remedy = (
-            ". The version that has the migrations back does not load with the new libraries, so declare "
-            "them in this version too"
-        )
-        raise ClusterError(
-            refusal.replace(f"{game.staged}/", "") + (remedy if findings.lacks_migration_source else "")
-        )
+        if findings.lacks_migration_source:
+            refusal += (
+                ". The version that has the migrations back does not load with the new libraries, so declare "
+                "them in this version too"
+            )
+        raise ClusterError(refusal.replace(f"{game.staged}/", ""))
     _require_consent(game, risks_of(findings))
     if findings.start_refusal and not is_live:
         raise ClusterError(
