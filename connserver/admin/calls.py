@@ -99,7 +99,8 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
 def retry_call(admin: Admin, call: Name) -> RetriedCall:
     """Run parked work again, or queue a job. ClusterError if it is still parked."""
     number = parse_oid(call)
-    oid, group = format_oid(number), admin.groups.of(number)
+    oid = format_oid(number)
+    group = admin.groups.of(number)
 
     def find() -> ParkedCall | None:
         return next((row for row in admin.rows(ListParkedCalls(group=group)) if row.call == oid), None)
@@ -132,7 +133,8 @@ def retry_all_calls(admin: Admin, *, progress: Progress) -> RetriedCalls:
 def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
     """Give up parked work or a waiting job. Whatever awaits it receives an error."""
     number = parse_oid(call)
-    oid, group = format_oid(number), admin.groups.of(number)
+    oid = format_oid(number)
+    group = admin.groups.of(number)
     if admin.call(CancelJobs(group=group, oids=[oid])).cancelled:
         return AbandonedJob(oid)
     try:
@@ -178,7 +180,8 @@ def abandon_waiting_jobs(
         raise ClusterError("name a function or a user whose jobs to abandon")
     # List them first. Otherwise a `then` that starts its job again would keep this going forever.
     listed = oids = [row.call for row in iterate_jobs(admin, job, user)]
-    total, abandoned = len(listed), 0
+    total = len(listed)
+    abandoned = 0
     for _ in range(CANCEL_PASSES):
         for count in _cancel(admin, oids):
             abandoned += count

@@ -340,7 +340,8 @@ def is_starting_or_running(locations: Locations) -> bool:
 
 def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     """Explain why no gossip process of this host accepts connections, and what to do."""
-    name, folder = config.cluster.name, locations.cluster_dir
+    name = config.cluster.name
+    folder = locations.cluster_dir
     if (running := running_task(folder)) is not None:
         step = describe_operation(running)
         return f"the cluster {name!r} is not responding on this host yet. In progress: {step}"
@@ -352,7 +353,8 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
                 f"the cluster {name!r} is not running on this host, because a restore is unfinished; "
                 "repeat the `cs-cluster restore` command"
             )
-        failure, task = describe_failure(folder), read_task(folder)
+        failure = describe_failure(folder)
+        task = read_task(folder)
         remedy = f"start it with `cs-cluster up {system.shell_words(str(config.file))}`"
         was_restoring = task is not None and task.record.kind == "restore"
         if failure and was_restoring:  # `up` would start without data

@@ -57,7 +57,8 @@ def get_incident(admin: Admin, incident: Name) -> LogFields:
 
 def incident_lines(admin: Admin, incident: str, limit: int = 100) -> list[LogFields]:
     """Return the log lines of an incident. For one of this host, the cluster does not have to be running."""
-    folder, missing = admin.locations.log_dir, list[str]()
+    folder = admin.locations.log_dir
+    missing = list[str]()
     lines = read_incidents(folder, incident, limit) if incident else []
     if incident and not lines:
         try:
@@ -76,7 +77,8 @@ def incident_lines(admin: Admin, incident: str, limit: int = 100) -> list[LogFie
 def _ask_other_machines(admin: Admin, incident: str, limit: int) -> tuple[list[LogFields], list[str]]:
     """Return the lines from the other nodes that hold a group, and why some nodes have not answered."""
     group_on = {node: route.group for route in admin.call(ListRoutes()).routes for node in route.replicas}
-    lines, missing = list[LogFields](), list[str]()
+    lines = list[LogFields]()
+    missing = list[str]()
     for node in admin.call(GetStatus()).nodes:
         if node.state != "alive":
             if not admin.locations.log_file(f"g-{node.name}").exists():  # else its logs are on this host

@@ -19,7 +19,8 @@ def call_method(
     admin: Admin, oid: int, method: str, fields: GameFields, name: str = "", *, awaits_reply: bool = False
 ) -> GameValue:
     """Run an internal method on an object. With `name`, the method may create that named object."""
-    group, operator = admin.groups.of(oid), admin.operator.name
+    group = admin.groups.of(oid)
+    operator = admin.operator.name
     return admin.call(
         CallMethod(
             group=group,

@@ -150,7 +150,8 @@ def put_object(
     if is_named(oid):
         oid = get_object(admin, oid).oid  # it must exist, because a new object would lack its name
     near = as_id(admin, near or "")
-    target, operator = "" if oid == "new" else _follow(admin, oid), admin.operator.name
+    target = "" if oid == "new" else _follow(admin, oid)
+    operator = admin.operator.name
     written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near, operator=operator))
     if not target:
         return written

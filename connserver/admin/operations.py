@@ -149,7 +149,8 @@ def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object])
 
     That covers all changes, and the reads that need a higher role, such as the export of a user's data.
     """
-    is_recorded, error = role != VIEWER, ""
+    is_recorded = role != VIEWER
+    error = ""
     try:
         yield
     except Declined:

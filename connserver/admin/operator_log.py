@@ -32,7 +32,8 @@ class OperatorLog:
         Only the keys of a map are recorded, because the fields of an object may hold personal data.
         """
         logged = {name: [*value] if isinstance(value, dict) else value for name, value in arguments.items()}
-        now, process = timestamp(time.time()), self._file.stem
+        now = timestamp(time.time())
+        process = self._file.stem
         head = {"time": now, "level": "info", "node": self._node, "process": process, "event": EVENT}
         who = {"operator": operator, "role": role}
         fields = prepare({**who, "operation": operation, "arguments": logged, "error": error})

@@ -35,7 +35,8 @@ def read_page(
         raise ClusterError(
             f"{after[:60]!r} is not a valid pagination cursor: use the `next` of the previous page"
         )
-    group, group_count = int(number or 0), len(admin.groups)
+    group = int(number or 0)
+    group_count = len(admin.groups)
     rows: list[tuple[int, RowT]] = []
     deadline = time.monotonic() + PAGE_TIMEOUT_S
     while group < group_count and len(rows) < limit and time.monotonic() < deadline:

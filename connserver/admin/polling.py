@@ -75,12 +75,17 @@ def follow(
 
     A reason that lasts for REPORT_DELAY_S is reported once.
     """
-    pending, previous, stalled_since, is_reported = iter(observations), None, 0.0, False
+    pending = iter(observations)
+    previous = None
+    stalled_since = 0.0
+    is_reported = False
     for _ in attempts(clock, timeout_s, every_s):
         if (waiting := next(pending, None)) is None:
             return None
         if waiting != previous:
-            previous, stalled_since, is_reported = waiting, clock.monotonic(), False
+            previous = waiting
+            stalled_since = clock.monotonic()
+            is_reported = False
         stalled_s = clock.monotonic() - stalled_since
         if stalled_s >= waiting.stall_timeout_s:
             break

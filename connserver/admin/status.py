@@ -58,7 +58,8 @@ def history_warning(status: Status, node: str) -> str:
 
 def format_view(view: int) -> str:
     """Format a view number. The number of reconfigurations precedes it, if there were any."""
-    reconfigurations, number = view >> 32, view & 0xFFFFFFFF
+    reconfigurations = view >> 32
+    number = view & 0xFFFFFFFF
     return f"{reconfigurations}.{number}" if reconfigurations else str(number)
 
 

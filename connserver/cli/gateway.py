@@ -110,7 +110,8 @@ def _configuration(nodes: tuple[Endpoint, ...], secrets: SecretFiles) -> Configu
     """Request the configuration until one of the nodes answers, and print why they do not."""
     from connserver.runtime import hangup, joining
 
-    shown, ends_with_terminal = "", hangup.ends_with_terminal()
+    shown = ""
+    ends_with_terminal = hangup.ends_with_terminal()
     while True:
         failures = []
         for node in nodes:

@@ -449,5 +449,6 @@ def _describe_effects(report: ChangeReport) -> list[str]:
 
 
 def _describe_versions(report: ChangeReport) -> str:
-    old, groups = " and ".join(report.was) or "–", ", ".join(map(str, report.groups))
+    old = " and ".join(report.was) or "–"
+    groups = ", ".join(map(str, report.groups))
     return f"{report.plugin}: {old} → {report.now or '–'} in group {groups}"

@@ -193,7 +193,8 @@ def _age(seconds: float) -> str:
 def _usage_lines(status: Status) -> Iterator[str]:
     if database := status.database:
         yield f"database {data_size(database.size_bytes)}{_growth(database.growth_bytes_per_day)}"
-        limit, days = database.history_limit_bytes, database.history_days_left
+        limit = database.history_limit_bytes
+        days = database.history_days_left
         if database.history_days or database.history_bytes > EMPTY_HISTORY_BYTES:
             budget = f"of at most {data_size(limit)}" if limit else "without a limit (history_max_bytes)"
             reach = f"reaches back {_duration(database.history_days)}"

@@ -37,7 +37,8 @@ def dry_run_option(description: str, *, formerly: str = "") -> Callable[[Functio
 def hidden_alias(name: str, command: click.Command) -> click.Command:
     """Return a hidden copy of a command or group under its former name."""
     alias = copy(command)
-    alias.name, alias.hidden = name, True
+    alias.name = name
+    alias.hidden = True
     return alias
 
 

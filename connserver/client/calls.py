@@ -144,7 +144,8 @@ class Calls:
         """Remove and return all calls in their original order, reset so that they can be queued again."""
         calls = sorted(self, key=lambda call: call.ticket)
         for call in calls:
-            call.due, call.reply = 0.0, None
+            call.due = 0.0
+            call.reply = None
         self.in_flight.clear()
         self.waiting.clear()
         return calls

@@ -291,7 +291,8 @@ class Machine:
         elif self.state is State.ENTERING and now - asked_at < SLOW_TOKEN_MS / 1000:
             self._send({"msg": "login", **login})
         else:
-            self._late_login, self._late_login_until = login, now + TOKEN_WAIT_MS / 1000
+            self._late_login = login
+            self._late_login_until = now + TOKEN_WAIT_MS / 1000
             self._out.append(Disconnect(self._attempt))
             self._connect(now)
         return self._take_effects()
@@ -538,7 +539,8 @@ class Machine:
         """Handle a refusal by the game's gate. The server has added jitter to `retry_after_ms`."""
         if self.state is State.LEAVING:
             return
-        reason, wait_s = text(refusal, "reason"), integer(refusal, "retry_after_ms") / 1000
+        reason = text(refusal, "reason")
+        wait_s = integer(refusal, "retry_after_ms") / 1000
         retries = self._had_session and wait_s > 0
         self._place = None
         self._out.append(TurnedAway(text(refusal, "code"), reason, retries))

@@ -39,7 +39,8 @@ def result_of(reply: Message) -> Message:
 
 def error_of(reply: Message) -> ClientError:
     """The error in a reply. An unknown code becomes `Refused` with that code."""
-    error, reason = text(reply, "error"), text(reply, "reason", "no reason given")
+    error = text(reply, "error")
+    reason = text(reply, "reason", "no reason given")
     retry_after_ms = integer(reply, "retry_after_ms") if "retry_after_ms" in reply else None
     if error == "refused":
         return Refused(text(reply, "code", "refused"), reason, retry_after_ms=retry_after_ms)

@@ -206,11 +206,13 @@ class Room(Shares[S]):
         """Position the stream for a membership that began at `seq`, with up to `history` replayed events."""
         # lower seq: a recreated room
         if self.stream.last < 0 or (seq < self.stream.last and not self._is_member):
-            self.stream.last, self._start_seq = max(0, seq - history), seq
+            self.stream.last = max(0, seq - history)
+            self._start_seq = seq
 
     def _received(self, message: Message, history: int = 0) -> None:
         """Handle a room event. `history`: the largest that a pending join of this room has requested."""
-        msg, seq = message.get("msg"), integer(message, "seq")
+        msg = message.get("msg")
+        seq = integer(message, "seq")
         if msg == "room.shared":
             if message.get("all") is True:
                 if "seq" in message and seq < self.stream.last:
@@ -286,12 +288,14 @@ class Room(Shares[S]):
 
     def _rejoin_failed(self, error: ClientError) -> None:
         """Report that rejoining after a new login has failed."""
-        self._join_request, self._start_seq = None, LARGEST_INTEGER
+        self._join_request = None
+        self._start_seq = LARGEST_INTEGER
         self.stream.put(RoomLost(self.name, error))
 
     def _end(self, reason: str) -> None:
         """End the membership and its event stream."""
-        self._is_member, self._end_reason = False, reason or "removed"
+        self._is_member = False
+        self._end_reason = reason or "removed"
         self._inputs.disconnected()
         self.stream.end(None)
 

@@ -128,7 +128,8 @@ class Session:
         Calls that were sent fail: they may have run, and the new session cannot deduplicate them. Joins and
         unsent calls carry over, queued behind the rejoins of the application's rooms.
         """
-        self.token, self.events.last = "", 0
+        self.token = ""
+        self.events.last = 0
         calls = self.calls.take_all()
         self.live.clear()
         for room in self.rooms.values():
@@ -145,7 +146,8 @@ class Session:
 
     def abandon(self) -> None:
         """Prepare for a session of another user. No call or room carries over."""
-        self.token, self.events.last = "", 0
+        self.token = ""
+        self.events.last = 0
         for call in self.calls.take_all():
             if call.ticket:
                 self._fail(call, SessionClosed("the client has signed in as another player"))
@@ -246,7 +248,9 @@ class Session:
             leaves[-1].found = room
         if call.found is not None and call.found is not room and call.reply is not None:
             call.found._join_request = None  # the user was removed from the room of an earlier reply
-        call.found, call.reply, room._join_request = room, reply, call.message
+        call.found = room
+        call.reply = reply
+        room._join_request = call.message
         if "claim" in reply:
             room._join_request = {**call.message, "claim": reply["claim"]}
         if "key" in reply and call.sends > 1 and not (room._is_member or room._end_reason):

@@ -79,7 +79,8 @@ class Shares(Generic[S]):
         Tracking starts with the first call for a field. [Interpolation](../realtime.md#interpolation)
         explains the options.
         """
-        entries, now = cast(Message, self.shared).get(field), local_time()
+        entries = cast(Message, self.shared).get(field)
+        now = local_time()
         render_time = self._timeline.read(now)
         is_new = field not in self._smoothers
         if is_new:
@@ -96,7 +97,8 @@ class Shares(Generic[S]):
 
     def _change(self, change: Message, *, is_volatile: bool = False) -> None:
         """Apply a `room.shared` or `session.shared` message, and notify listeners of what changed."""
-        is_full, timestamp = change.get("all") is True, seconds(change)
+        is_full = change.get("all") is True
+        timestamp = seconds(change)
         paths = change.get("gone")
         replaces_fields = isinstance(paths, list) and any(
             isinstance(path, list) and len(path) == 1 for path in paths
@@ -142,7 +144,9 @@ class Shares(Generic[S]):
 
     def _affected_entries(self, change: Message) -> list[Entry]:
         """The entries that a change may affect."""
-        updated, gone, splices = change.get("set"), change.get("gone"), change.get("splice")
+        updated = change.get("set")
+        gone = change.get("gone")
+        splices = change.get("splice")
         entries = _entries(updated) if isinstance(updated, dict) else []
         paths = list(gone) if isinstance(gone, list) else []
         if isinstance(splices, list):

@@ -138,7 +138,9 @@ class Client(Shares[S]):
             raise ValueError("`keep` generates its own token: omit `token`")
         if type(build) is not int or not 0 <= build <= LARGEST_INTEGER:
             raise ValueError(f"build: must be a whole number, such as 10203 for 1.2.3, not {build!r}")
-        self._user, self._token, self._tls = user, token, tls
+        self._user = user
+        self._token = token
+        self._tls = tls
         self._login_file = Kept(keep) if keep is not None else None
         self._session = Session(
             self._call, self, submit=self._input, patience_s=patience_s, in_flight=in_flight, events=events
@@ -545,7 +547,8 @@ class Client(Shares[S]):
         self._perform(self._machine.tick(self._now()))
 
     async def _open(self, effect: Connect) -> None:
-        attempt, address = effect.attempt, self._addresses[effect.address]
+        attempt = effect.attempt
+        address = self._addresses[effect.address]
 
         def received(message: Message) -> None:
             self._received(attempt, message)

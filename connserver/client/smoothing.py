@@ -42,7 +42,8 @@ class Smoother:
     def begin(self, timing: Timing) -> None:
         """Call for every message, before its changes."""
         timing = self._timing = self._cadence.adjust(timing)
-        self.pace.usual, self.pace.longest = _learned(self.pace.usual, self.pace.longest), 0.0
+        self.pace.usual = _learned(self.pace.usual, self.pace.longest)
+        self.pace.longest = 0.0
         for key, track in list(self._tracks.items()):
             if timing.jumped:
                 track.restart(timing.before, track.newest, timing)
@@ -51,7 +52,8 @@ class Smoother:
 
     def change(self, key: str, value: Value) -> None:
         """An entry has a new value, which the smoother keeps; None if it was removed."""
-        track, timing = self._tracks.get(key), self._timing
+        track = self._tracks.get(key)
+        timing = self._timing
         self.mixer.observe(value)
         if value is None:
             if track is not None and timing.is_exact:
@@ -134,8 +136,10 @@ class Track:
             self._usual = self._far_distance = 0.0
             self._points.append(Point(time if timing.is_exact else last.time, value, is_first=True))
             return
-        distance, usual = self._mixer.travel(last.value, value), self._usual or pace.usual
-        is_jump, late = False, timing.render_time - timing.start
+        distance = self._mixer.travel(last.value, value)
+        usual = self._usual or pace.usual
+        is_jump = False
+        late = timing.render_time - timing.start
         if pace.snap is not None:
             is_jump = distance > pace.snap
         elif timing.is_timely or (timing.is_exact and not timing.is_reset):
@@ -164,7 +168,8 @@ class Track:
         follows = timing.end - self._far_at < TIMELY_STEPS * (timing.end - timing.start)
         is_confirmed = follows and self._far_distance / FAR <= distance <= FAR * self._far_distance
         if distance > FAR * usual and not is_confirmed:
-            self._far_distance, self._far_at = distance, timing.end
+            self._far_distance = distance
+            self._far_at = timing.end
             return True
         self._far_distance = 0.0
         self._usual, pace.longest = _learned(self._usual, distance), max(pace.longest, distance)

@@ -99,5 +99,6 @@ class Stream(Generic[E]):
         if self._changed is None:
             return None
         changed, self._changed = self._changed, None
-        changes, self._changes = tuple(self._changes.values()), {}
+        changes = tuple(self._changes.values())
+        self._changes = {}
         return cast(E, RoomChange(changed.room, changed.time, changes))

@@ -25,7 +25,8 @@ class replaceable_property(Generic[T]):
     """A property that yields to an attribute, because subclasses written for 0.6.0 may use any new name."""
 
     def __init__(self, read: Callable[[Any], T]) -> None:
-        self._read, self.__doc__ = read, read.__doc__
+        self._read = read
+        self.__doc__ = read.__doc__
 
     def __get__(self, instance: object, owner: type | None = None) -> T:
         return cast(T, self) if instance is None else self._read(instance)
@@ -51,12 +52,14 @@ class SyncShares:
         the previous frame. The `time` of these changes is 0. It needs `game_loop=True`.
         """
         self._bridge.require_game_loop("`on`")
-        watchers, changes = self._bridge.watchers, deque[SharedChange]()
+        watchers = self._bridge.watchers
+        changes = deque[SharedChange]()
         previous: Value = None
 
         def watch() -> None:
             nonlocal previous
-            is_final, value = self._has_ended(), self.shared.get(field)
+            is_final = self._has_ended()
+            value = self.shared.get(field)
             if value is not previous:
                 changes.extend(_differences(field, previous, value))
                 previous = value

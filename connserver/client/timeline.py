@@ -92,9 +92,11 @@ class Timeline:
         replaces_fields: bool = False,
     ) -> Timing:
         """Place a message on the timeline. `t` is its timestamp, or 0 if it has none."""
-        before, previous = self.read(now), self._previous[is_volatile]
+        before = self.read(now)
+        previous = self._previous[is_volatile]
         gap = t - previous
-        follows, is_reset = 0 < gap < TIMELY_STEPS * self._step, is_full or replaces_fields
+        follows = 0 < gap < TIMELY_STEPS * self._step
+        is_reset = is_full or replaces_fields
         jumped = False
         if t:
             is_new_clock = abs(now - t - self._offset) > PAUSE_S
@@ -108,7 +110,8 @@ class Timeline:
                 self._behind = self._target
             self.time = t if is_new_clock else max(self.time, t)
             self._previous[is_volatile] = t
-        render, step = now - self._behind, self._step
+        render = now - self._behind
+        step = self._step
         is_exact = bool(t) and not is_full and not is_volatile
         if is_exact:
             start = previous if follows else t - step
@@ -146,18 +149,22 @@ class Cadence:
         """A message with this timestamp, or 0, has given an existing entry a new value."""
         if not t:
             return
-        gap, self._changed_at = t - self._changed_at, t
+        gap = t - self._changed_at
+        self._changed_at = t
         if 0 < gap < PAUSE_S:
             self._gaps.append(gap)
             self._interval = sorted(self._gaps)[CADENCE_GAPS // 2]
 
     def adjust(self, timing: Timing) -> Timing:
         """The result of `Timeline.receive` as it applies to this field."""
-        before, is_slow = timing.before - self.delay(timing.now), self._interval > SLOW_STEPS * timing.step
+        before = timing.before - self.delay(timing.now)
+        is_slow = self._interval > SLOW_STEPS * timing.step
         self._target = self._interval - timing.step if is_slow else 0.0
         if self._delay - self._target > RESYNC_S:
             self._delay, timing = self._target, timing._replace(jumped=True)
-        render, start, is_timely = timing.render_time - self._delay, timing.start, timing.is_timely
+        render = timing.render_time - self._delay
+        start = timing.start
+        is_timely = timing.is_timely
         if is_slow:
             follows = 0 < timing.t - self._changed_at < TIMELY_STEPS * self._interval
             is_timely = follows and not timing.is_reset

@@ -21,7 +21,8 @@ log = telemetry.get_logger(__name__)
 async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> int:
     stop: asyncio.Future[str] = loop.create_future()
     lifeline = Lifeline(loop, options, stop.set_result)
-    listen, folder = Endpoint.parse(options.listen), options.locations.cluster_dir
+    listen = Endpoint.parse(options.listen)
+    folder = options.locations.cluster_dir
     try:
         wanted = read_console_request(folder)
         if wanted is None:

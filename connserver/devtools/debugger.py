@@ -50,7 +50,8 @@ class _Primary:
 
     def __init__(self, reader: StreamReader, writer: StreamWriter) -> None:
         self.ides: set[StreamWriter] = set()
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
         self._answers: asyncio.Queue[str] = asyncio.Queue()
         self._lock = asyncio.Lock()
 
@@ -165,8 +166,10 @@ class Debugger:
     async def _serve_worker(self, reader: StreamReader, writer: StreamWriter) -> None:
         line = await reader.readline()
         if line.startswith(PRIMARY):
-            group, primary = int(line.removeprefix(PRIMARY)), _Primary(reader, writer)
-            is_new, self._primaries[group] = group not in self._primaries, primary
+            group = int(line.removeprefix(PRIMARY))
+            primary = _Primary(reader, writer)
+            is_new = group not in self._primaries
+            self._primaries[group] = primary
             if is_new:
                 await self._listen(group)
             await primary.run()
@@ -207,7 +210,8 @@ class Debugger:
             if group == 0:
                 self._reporter.debug(missing_extra("debug", "breakpoint() works, but attaching an IDE"))
             return
-        port, accept = self._first_port + group, partial(self._accept, partial(self._serve_ide, group))
+        port = self._first_port + group
+        accept = partial(self._accept, partial(self._serve_ide, group))
         listener = socket.socket(proto=socket.IPPROTO_TCP)  # asyncio sets TCP_NODELAY only with this `proto`
         try:
             system.bind_port(listener, HOST, port)

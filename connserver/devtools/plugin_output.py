@@ -334,7 +334,8 @@ class PluginOutput:
 
     def flush(self) -> None:
         """Show the lines that have been logged so far."""
-        lines, self._deferred_lines = [*self._deferred_lines, *self._logs.read()], []
+        lines = [*self._deferred_lines, *self._logs.read()]
+        self._deferred_lines = []
         self._show_lines(lines)
 
     def _show_lines(self, lines: Iterable[Mapping[str, Any]]) -> None:

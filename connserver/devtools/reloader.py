@@ -248,7 +248,9 @@ class Reloader:
             self._report_reload(f"{names}: {text}", synced)
 
     async def _reload(self, supervisor: Supervisor, saved_names: Sequence[str]) -> None:
-        files, self._retry, self._refused = snapshot(self._folders), None, None
+        files = snapshot(self._folders)
+        self._retry = None
+        self._refused = None
         may_compile = any(sources_of(folder) for folder in self._folders)
         problem = await supervisor.run_task(CHECK_TASK, CHECK_TIMEOUT_S + may_compile * COMPILER_TIMEOUT_S)
         if problem:
@@ -363,7 +365,9 @@ def sync_plugins(
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
         changed.append(_roll_out_locally(admin, Change(action="detach", name=name), groups, show=show).name)
     for name, folder in folders.items():
-        package, source, timeout_ms = packages[name], str(folder.resolve()), timeout_ms_by_folder[folder]
+        package = packages[name]
+        source = str(folder.resolve())
+        timeout_ms = timeout_ms_by_folder[folder]
         change = Change(
             action="reload",
             name=name,

@@ -59,10 +59,12 @@ class SavedFiles:
     async def next(self) -> list[str]:
         """Wait until files have been saved, created or deleted, and return their names."""
         while True:
-            started_at, cpu_s = time.perf_counter(), time.thread_time()
+            started_at = time.perf_counter()
+            cpu_s = time.thread_time()
             current = snapshot(self._folders)
             if current == self._known:
-                elapsed_s, cpu_s = time.perf_counter() - started_at, time.thread_time() - cpu_s
+                elapsed_s = time.perf_counter() - started_at
+                cpu_s = time.thread_time() - cpu_s
                 await asyncio.sleep(max(POLL_INTERVAL_S, elapsed_s, CPU_TIME_FACTOR * cpu_s))
                 continue
             previous: Snapshot = {}

@@ -263,7 +263,8 @@ class Attachments:
 
     def write_web_files(self, folder: Path, show: Callable[[str], None]) -> None:
         """Write the web files into an empty directory."""
-        needed, free = sum(entry.file_size for entry in self.web_files), shutil.disk_usage(folder).free
+        needed = sum(entry.file_size for entry in self.web_files)
+        free = shutil.disk_usage(folder).free
         if needed > free:
             raise ClusterError(
                 f"the web files need {megabytes(needed)}, and {folder.parent} has {megabytes(free)} free; "

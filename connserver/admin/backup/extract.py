@@ -127,7 +127,8 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
         notes: list[str] = []
         if adapt:
             text, notes = for_one_machine(text)
-        layout, document = _Layout.of(text), tomlkit.parse(text).unwrap()
+        layout = _Layout.of(text)
+        document = tomlkit.parse(text).unwrap()
         plugins = _plugins(file, layout, progress) if layout.plugins else {}
         taken = {*layout.plugins, layout.web}
         by_folder = {}

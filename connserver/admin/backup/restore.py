@@ -141,7 +141,9 @@ def load_new_world(
     from connserver.config import Locations
     from gossip.interface import NodeFolder, compute, new_cluster_id
 
-    name, groups, file = config.cluster.name, config.cluster.partition_groups, file.absolute()
+    name = config.cluster.name
+    groups = config.cluster.partition_groups
+    file = file.absolute()
     folder = config.local.state_dir / name
     cluster_id, marked_file = read_marker(folder)
     source = Path(selection) if selection else file

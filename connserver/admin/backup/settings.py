@@ -66,7 +66,8 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
 
     The original cluster may still be running, and a restored copy must not contact any part of it.
     """
-    document, notes = tomlkit.parse(text).unwrap(), []
+    document = tomlkit.parse(text).unwrap()
+    notes = []
     storage = document.get("storage", {})
     if "dsn" in storage or "dsn_file" in storage:
         storage.pop("dsn", None)

@@ -79,14 +79,17 @@ def write_backup(
     from connserver.storage.dump_programs import programs_for_server
     from connserver.storage.embedded import embedded_dsn
 
-    config, locations = admin.config, admin.locations
-    name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
+    config = admin.config
+    locations = admin.locations
+    name = config.cluster.name
+    folder = config.local.state_dir / config.cluster.name
     if not folder.is_dir():
         raise ClusterError(f"{name} has no game data: {folder} does not exist")
     path = backup_path(file, name)
     if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
-    is_online, as_of = is_running(config), ""
+    is_online = is_running(config)
+    as_of = ""
     has_peers = is_shared(config)
     require_current(admin)
     archive = stored_replacement(config)

@@ -38,7 +38,8 @@ def settings_digest(text: str) -> str:
 def with_cluster_settings(text: str, deployed: str, active: str) -> str:
     """Give a cluster.toml the nodes of the `active` shared settings, and what it lacks of CLUSTER_KEYS from
     the `deployed` file. Its own values stay, so that a change of them is refused rather than ignored."""
-    own, current = tomllib.loads(text), tomllib.loads(deployed)
+    own = tomllib.loads(text)
+    current = tomllib.loads(deployed)
     for section, keys in CLUSTER_KEYS.items():
         values = {key: value for key, value in current.get(section, {}).items() if key in keys}
         if values and not any(map(own.get(section, {}).get, keys)):

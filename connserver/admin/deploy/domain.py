@@ -27,7 +27,8 @@ class Domain:
 
     def warnings(self, *, has_all_machines: bool) -> Iterator[str]:
         """Compare the records with the machines. A proxy or NAT can explain any difference."""
-        name, foreign = self.https.domain, self._foreign_records()
+        name = self.https.domain
+        foreign = self._foreign_records()
         if not self.records:
             yield f"{name} does not resolve here. Give it a DNS record for each machine."
         elif len(foreign) == len(self.records):
@@ -69,7 +70,8 @@ class Domain:
     def _health(self, address: str) -> bytes:
         # The request has no secrets, and this machine need not trust the game's certificate authority.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         with (
             socket.create_connection((address, self.https.port), TIMEOUT_S) as plain,
             context.wrap_socket(plain, server_hostname=self.https.domain) as connection,

@@ -84,7 +84,8 @@ class Execution:
                 raise
 
     def _add_newcomers(self) -> None:
-        roles, plans = self.deployment.roles, self.deployment.plans
+        roles = self.deployment.roles
+        plans = self.deployment.plans
         with ExitStack() as uploads:
             prepared = [self._prepare(each.destination, plans, uploads) for each in roles.newcomers]
             # Growing can need this release's features. But no node may restart while another is dead.
@@ -105,8 +106,10 @@ class Execution:
                 raise
 
     def _invite(self, newcomer: Newcomer) -> JoinOrder:
-        name, hosts = self.deployment.roles.members[0], self.deployment.network.hosts
-        inviter, file = self._survey(name), f"{self.deployment.plans[name].home}/{GAME}/{SETTINGS}"
+        name = self.deployment.roles.members[0]
+        hosts = self.deployment.network.hosts
+        inviter = self._survey(name)
+        file = f"{self.deployment.plans[name].home}/{GAME}/{SETTINGS}"
         words = [inviter.command.partition(" ")[0], "-P", "-m", "connserver.cli", "--cluster", file]
         words += ["node", "invite", "--yes", "--json", "--host", hosts[name]]
         old = newcomer.replaces

@@ -34,7 +34,8 @@ def game_files(config: ClusterConfig) -> GameFiles:
     """Raises ClusterError if a file cannot be deployed."""
     from connserver.config.plugin_manifest import read_manifest
 
-    public, compiled = {SETTINGS: config.file}, set[str]()
+    public = {SETTINGS: config.file}
+    compiled = set[str]()
     for plugin in config.plugins:
         try:
             manifest = read_manifest(plugin.path, built=False)
@@ -82,7 +83,8 @@ def _relative(config: ClusterConfig, path: Path) -> str:
 
 def _inside(config: ClusterConfig, path: Path) -> str:
     """The path relative to the game's directory, or "" if it is elsewhere."""
-    path, game = Path(os.path.normpath(path)), config.file.parent
+    path = Path(os.path.normpath(path))
+    game = config.file.parent
     for base in (Path(os.path.normpath(game)), game.resolve()):
         if path.is_relative_to(base):
             return path.relative_to(base).as_posix()

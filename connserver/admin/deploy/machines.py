@@ -182,7 +182,8 @@ def _look_up_domain(first: Plan, servers: Sequence[Server], surveys: Mapping[str
         return None
     machines = {}
     for server in servers:
-        own, resolved = surveys[server.destination].addresses, RESOLVER.find(server.host)
+        own = surveys[server.destination].addresses
+        resolved = RESOLVER.find(server.host)
         other_ipv4 = {address for address in resolved if address not in own and ":" not in address}
         if server.host == https.domain and len(other_ipv4) > 1:
             raise ClusterError(
@@ -202,14 +203,16 @@ def _check_network(
             continue  # its own node listens on these ports
         if taken := sorted(needed & found.ports):
             raise ClusterError(f"{name} already uses port {ranges(taken)}; stop the program that uses it")
-    candidates, ports = candidate_hosts(surveys, roles), sorted(needed)
+    candidates = candidate_hosts(surveys, roles)
+    ports = sorted(needed)
     answers = probe_all(servers, candidates, ports)
     return choose_network(candidates, ports, answers)
 
 
 def _needed_ports(first: Plan) -> set[int]:
     """The ports of the inviting node, of its invitations, and of a new node."""
-    inviter, new = first.server.cluster.node or first.config.nodes[0], NodeConfig(name="", host="new")
+    inviter = first.server.cluster.node or first.config.nodes[0]
+    new = NodeConfig(name="", host="new")
     storage = StorageConfig(dsn="the server's") if first.server.has_dsn else first.config.storage
     cluster = replace(first.config.cluster, partition_groups=first.groups)
     grown = replace(first.config, cluster=cluster, storage=storage, nodes=(inviter, new))
@@ -246,7 +249,8 @@ def _describe_growth(deployment: Deployment) -> str:
 
 
 def _describe_membership(deployment: Deployment) -> Iterator[str]:
-    roles, hosts = deployment.roles, deployment.network.hosts
+    roles = deployment.roles
+    hosts = deployment.network.hosts
     first = roles.members[0]
     if roles.newcomers and not deployment.plans[first].server.cluster.is_networked:
         yield f"Do that on {first}, then keep one node there, which the others reach at {hosts[first]}."

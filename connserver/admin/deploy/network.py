@@ -76,7 +76,9 @@ def choose_network(
     candidates: Mapping[str, list[str]], ports: Sequence[int], answers: Mapping[str, Answers]
 ) -> Network:
     """Take each machine's first address at which all others reach all ports. Raises ClusterError."""
-    hosts, problems, round_trips = {}, list[str](), [0.0]
+    hosts = {}
+    problems = list[str]()
+    round_trips = [0.0]
     for name, own in candidates.items():
         others = {source: reached for source, reached in answers.items() if source != name}
         failures = {

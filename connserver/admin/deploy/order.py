@@ -93,17 +93,16 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
     first = machines[:1]
     backup = on_each(first, Action.BACKUP) if any(each.changes_environment for each in facts) else []
     finish = on_each(first, Action.FINISH) if any(each.needs_finish for each in facts) else []
-    files, plugins = on_each(machines, Action.FILES), on_each(first, Action.PLUGINS)
+    files = on_each(machines, Action.FILES)
+    plugins = on_each(first, Action.PLUGINS)
     web = on_each(first, Action.WEB)  # last, because a new page may need the new plugins
     # The first machine applies the settings to all, so their units must allow them by then.
     settings = on_each([each for each in machines[1:] if facts[each].changes_unit], Action.UNIT)
     settings += on_each(machines, Action.SETTINGS)
     # Settings come first if they can: plugins may need their limits, and not every migration can be undone.
     game = plugins + settings if any(each.adds_login for each in facts) else settings + plugins
-    stop, start = (
-        on_each(machines, Action.STOP),
-        on_each(machines, Action.START) + on_each(first, Action.AWAIT),
-    )
+    stop = on_each(machines, Action.STOP)
+    start = on_each(machines, Action.START) + on_each(first, Action.AWAIT)
     if is_down(facts):
         return stop + backup + files + start + finish + game + web
     if needs_stop(facts):
@@ -112,7 +111,8 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
                 f"this update must stop all {facts[0].machines} machines, but only {len(facts)} take part; "
                 "name them all, or first replace the missing ones with the version that runs"
             )
-        check, detach = on_each(first, Action.CHECK), on_each(first, Action.DETACH)
+        check = on_each(first, Action.CHECK)
+        detach = on_each(first, Action.DETACH)
         return backup + check + files + detach + stop + start + finish + game + web
     # A stopped machine comes first, because no other one can restart without it.
     outdated = [each for each in machines if not facts[each].is_running]
@@ -129,7 +129,8 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
 
 def describe(facts: Sequence[Facts]) -> Iterator[str]:
     """Yield a sentence for each step that matters to an operator, with what players notice."""
-    pause, rolling = "Players wait for a few seconds", "Players reconnect, without a pause"
+    pause = "Players wait for a few seconds"
+    rolling = "Players reconnect, without a pause"
     is_redundant = facts[0].machines >= 3
     restart = (
         f"Restart {'one machine at a time' if len(facts) > 1 else 'the game'} in the new environment. "

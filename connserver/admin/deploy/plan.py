@@ -150,7 +150,9 @@ def plan_machine(
     is_joining: bool = False,
 ) -> Plan:
     """Raises ClusterError if the game cannot be deployed there. `force` discards edits on the server."""
-    config, files, digests = release.config, release.files, release.digests
+    config = release.config
+    files = release.files
+    digests = release.digests
     if not is_joining:
         _refuse_conflicts(release, found, backup)
         if not force:
@@ -303,7 +305,8 @@ def describe_plan(plan: Plan) -> Iterator[str]:
 
 
 def _describe_secrets(plan: Plan) -> Iterator[str]:
-    key, download = plan.config.file.with_name(SECRET_FILE), f"download {plan.home}/{GAME}/{SECRET_FILE}"
+    key = plan.config.file.with_name(SECRET_FILE)
+    download = f"download {plan.home}/{GAME}/{SECRET_FILE}"
     if SECRET_FILE in plan.server.files and not key.exists():
         yield f"Note: a restore needs {SECRET_FILE}, which is not here. Unless you have a copy, {download}."
     for name, file in plan.secrets.items():

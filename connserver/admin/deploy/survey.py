@@ -99,13 +99,16 @@ class Survey:
 def survey(server: Server, cluster: str) -> Survey:
     """Raises ClusterError if the server is unsuitable."""
     output = server.read(script("survey.sh"), cluster, script("server/status_probe.py"))
-    fields, files = defaultdict[str, str](str), {}
+    fields = defaultdict[str, str](str)
+    files = {}
     for entry in output.decode(errors="replace").split("\0"):
         if match := re.fullmatch(r"([0-9a-f]{64})  \./(.+)", entry, re.DOTALL):
             files[match[2]] = match[1]
         else:
             key, _, fields[key] = entry.partition("=")
-    settings, storage, domain = "", {}, None
+    settings = ""
+    storage = {}
+    domain = None
     with suppress(ValueError):  # the server's own check reports a damaged file
         settings = decode_text(b64decode(fields["settings"]))
         domain = tomllib.loads(fields["local"]).get("domain")

@@ -281,7 +281,8 @@ class Metered:
 
     def __init__(self, total: int, progress: Progress) -> None:
         self.source: IO[bytes] = BytesIO()
-        self._total, self._done = total, 0
+        self._total = total
+        self._done = 0
         self._progress = progress
         self._shown_at = 0.0
 

@@ -68,7 +68,8 @@ def _source_files(root: Path) -> Iterator[Path]:
 
 def build_wheel(files: Mapping[str, bytes]) -> bytes:
     """Return the wheel with these `installed_files`."""
-    wheel, record = BytesIO(), StringIO()
+    wheel = BytesIO()
+    record = StringIO()
     rows = csv.writer(record)
     with ZipFile(wheel, "w", ZIP_DEFLATED) as archive:
         for name, content in files.items():

@@ -151,7 +151,8 @@ class Judge:
 
     def report(self, killed_at: float, ended_at: float, sessions: Sequence[str]) -> DrillReport:
         """Compute the result; `sessions`: those whose pauses are measured."""
-        lost, duplicated = self._lost(), self._duplicated()
+        lost = self._lost()
+        duplicated = self._duplicated()
         pauses = sorted(self._pause(name, killed_at, ended_at) for name in sessions)
         return DrillReport(
             acked=self.acknowledged,

@@ -77,7 +77,8 @@ class Load:
             await asyncio.gather(*(session.close() for session in sessions))
 
     async def _course(self) -> Course:
-        plan, judge = self._plan, self._plan.judge
+        plan = self._plan
+        judge = self._plan.judge
         names = [session.name for session in plan.senders]
         operating = asyncio.create_task(self._operate())
         try:
@@ -138,7 +139,8 @@ class Load:
         """Send operations from all senders in turn, until this task is cancelled."""
         rate = self._plan.operations_per_s
         senders = itertools.cycle(self._plan.senders)
-        started_at, sent = time.monotonic(), 0
+        started_at = time.monotonic()
+        sent = 0
         while True:
             await asyncio.sleep(SEND_INTERVAL_S)
             # After a delay, send what was missed, but at most the operations of 0.1 s.

@@ -134,6 +134,7 @@ class DrillSession(Client):
         elif kind == "room.join":
             self.seq = integer(reply, "seq")
             self._journal.joined(self.name, self.seq)
-            arrived, self._before_join = self._before_join or [], None
+            arrived = self._before_join or []
+            self._before_join = None
             for message in arrived:
                 self._record(message)

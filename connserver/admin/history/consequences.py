@@ -204,7 +204,8 @@ class _Search:
 
     def _note_pending(self, row: Row, end: TimerEnd, *, is_set_again: bool) -> None:
         """Note a timer that repeats: by `every_s`, or as a consequence set it on its object or offspring."""
-        history, found = self._history, self._found
+        history = self._history
+        found = self._found
         timer = fields_of(history.stored_image(end.oid)) or {}
         entity = history.entity(timer.get("target", 0))
         creator = found.created.get(entity.oid) if entity else None
@@ -222,7 +223,9 @@ class _Search:
     # --- entities ---
 
     def _entity_links(self, rows: list[Row]) -> Iterator[Link]:
-        history, found, spawned = self._history, self._found, dict[int, UUID]()
+        history = self._history
+        found = self._found
+        spawned = dict[int, UUID]()
         for row in rows:
             if not row.is_creation or row.kind == TIMER:
                 continue

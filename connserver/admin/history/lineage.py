@@ -204,7 +204,8 @@ class Lineage:
         return ends
 
     def _stored_ends(self, rows: Sequence[Row]) -> list[TimerEnd]:
-        oids, ops = [to_bigint(row.oid) for row in rows], [row.op for row in rows]
+        oids = [to_bigint(row.oid) for row in rows]
+        ops = [row.op for row in rows]
         ends = self._select(READ_TIMER_ENDS, oids=oids, ops=ops, numbers=[row.number for row in rows])
         return [
             TimerEnd(from_bigint(oid), runs, None if end[0] is None else _row(*end), bool(is_run))
@@ -254,7 +255,8 @@ class Lineage:
     def _find_author(self, first: Row) -> None:
         """Follow spawns and timers back to a player, and record that name for every action on the way."""
         row: Row | None = first
-        chain, name = dict[UUID, None](), ""
+        chain = dict[UUID, None]()
+        name = ""
         while row is not None and row.action not in chain:
             if row.action in self._authors:
                 name = self._authors[row.action]

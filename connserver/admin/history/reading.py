@@ -296,7 +296,8 @@ class HistoryReader(StoredHistory):
         for body in {change.stored_as for change in changes if change.stored_as and change.kind != TIMER}:
             self.entity(body)  # which spares the search for it
         for change in changes:
-            oid, (stored, *position) = change.oid, change.key
+            oid = change.oid
+            stored, *position = change.key
             if oid in actions:
                 actions[oid].add(change.action)
             elif change.stored_as and change.kind != TIMER:
@@ -325,10 +326,8 @@ class HistoryReader(StoredHistory):
 
     def is_any_erased(self, changes: Collection[Change]) -> bool:
         """Whether an erasure has blanked the row of one of these changes."""
-        oids, actions = (
-            [to_bigint(change.key[0]) for change in changes],
-            [change.action for change in changes],
-        )
+        oids = [to_bigint(change.key[0]) for change in changes]
+        actions = [change.action for change in changes]
         return self._connection.execute(READ_ERASED, (oids, actions, REDACTED)).fetchone() is not None
 
 

@@ -73,7 +73,8 @@ def object_at(history: HistoryReader, oid: int, at: datetime) -> StoredObject:
         )
     stored = fields_of(image)
     _, fields, _ = describe_states(image.kind, None, stored, history.declarations.masking)
-    name, fields = name_of(image.kind, stored), _without_name(fields)
+    name = name_of(image.kind, stored)
+    fields = _without_name(fields)
     return StoredObject(format_oid(image.oid), image.kind, image.schema, fields or {}, name)
 
 
@@ -85,7 +86,9 @@ def change_list(changes: Iterable[Change], more: bool, start: datetime | None = 
 
 def change_row(change: Change) -> ChangeRow:
     """Describe a change."""
-    kind, old, new = change.kind, fields_of(change.before), fields_of(change.after)
+    kind = change.kind
+    old = fields_of(change.before)
+    new = fields_of(change.after)
     before, after, what = describe_states(kind, old, new, change.masking)
     return ChangeRow(
         at=f"{format_time(change.at)}Z".replace(" ", "T"),

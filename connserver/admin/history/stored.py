@@ -143,7 +143,8 @@ class StoredHistory:
         """Yield the rows of an id, newest first."""
         if (group := self.groups.of(oid)) not in self._starts:
             self._starts[group] = self.start_of([group])
-        start, after = self._starts[group], self.stored_image(oid)
+        start = self._starts[group]
+        after = self.stored_image(oid)
         position = (1 << 62, 0)
         while True:
             rows = self._connection.execute(
@@ -184,7 +185,8 @@ class StoredHistory:
 
     def timers_moved(self, change: Change) -> list[Change]:
         """Return the last rows of the timers that the server created or deleted together with a body."""
-        margin, first = timedelta(milliseconds=2), object_id(partition_of(change.oid), 0)
+        margin = timedelta(milliseconds=2)
+        first = object_id(partition_of(change.oid), 0)
         actions = first_action(change.at - margin), first_action(change.at + margin)
         arguments = *actions, to_bigint(first), to_bigint(first + LOCALS - 1), change.position[0]
         timers = self._connection.execute(READ_MOVED_TIMERS, (*arguments, change.before is None))

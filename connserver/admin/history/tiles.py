@@ -55,10 +55,8 @@ def describe_tiles(
     old: GameFields = {}
     new: GameFields = {}
     for (layer, index), ids in changed_tiles(before, after).items():
-        name, original = (
-            describe_tile(chunk, (layer, index)),
-            ground[layer][index] if layer in ground else ORIGINAL,
-        )
+        name = describe_tile(chunk, (layer, index))
+        original = ground[layer][index] if layer in ground else ORIGINAL
         old[name], new[name] = (original if tile is None else tile for tile in ids)
     line = ", ".join(f"{name} {old[name]} → {new[name]}" for name in islice(old, MAX_DESCRIBED_TILES))
     if len(old) > MAX_DESCRIBED_TILES:

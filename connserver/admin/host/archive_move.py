@@ -176,7 +176,8 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
         task.step(1, f"{COPYING}: {progress}")
         task.show(progress)
 
-    dsn_file, storage_dir = Path(arguments[0]), admin.locations.storage_dir
+    dsn_file = Path(arguments[0])
+    storage_dir = admin.locations.storage_dir
     dsn = with_dsn(_with_file(admin.config, dsn_file)).storage.dsn
     if REFILL in arguments:
         prepare_database(admin, dsn)
@@ -196,7 +197,8 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     _write_setting(admin.config.file, dsn_file)
     task.say(f"{admin.config.file.name} now reads the DSN from {dsn_file}.")
     task.step(2, "restarting the nodes with the new database")
-    before, running = read_snapshot(admin), read_settings(admin.locations.cluster_dir)
+    before = read_snapshot(admin)
+    running = read_settings(admin.locations.cluster_dir)
     first = next(iter(running.values()))
     config = _with_file(with_shared(first, before.settings.text or shared_text(first)), dsn_file)
     change = plan_change(config, running, before.settings)

@@ -48,7 +48,8 @@ def finish_replacement(admin: Admin, dsn: str, progress: Progress) -> None:
 
 def prepare_database(admin: Admin, dsn: str) -> None:
     """Create the tables. The database must be empty, or have a copy of this cluster's archive."""
-    cluster, own_id = admin.config.cluster, stored_cluster_id(admin.config)
+    cluster = admin.config.cluster
+    own_id = stored_cluster_id(admin.config)
     with connect(dsn, "move", Bounds()) as connection, storage_errors(dsn):
         owner = read_owner(connection, dsn, own_id) if own_tables(connection) else None
     if owner is not None:

@@ -44,7 +44,10 @@ def database_of_stopped(
 
     if not may_be_new:
         _require_holder(config)
-    folder, owner, dsn, stack = locations.cluster_dir, locations.owner, external_dsn(config), ExitStack()
+    folder = locations.cluster_dir
+    owner = locations.owner
+    dsn = external_dsn(config)
+    stack = ExitStack()
     try:
         with acting_as(owner):
             stack.enter_context(StateLock(folder))

@@ -185,7 +185,8 @@ def _discarding_history(state: Path) -> Iterator[None]:
 
 
 def _delete_history(config: ClusterConfig) -> None:
-    state, failure = Locations(config).storage_dir, ""
+    state = Locations(config).storage_dir
+    failure = ""
     for _ in attempts(time, START_TIMEOUT_S, POLL_INTERVAL_S):  # a running supervisor retries the start
         try:
             with ExitStack() as stack:

@@ -63,7 +63,8 @@ def install_libraries(paths: Sequence[Path], say: Callable[[str], None]) -> list
     files = ", ".join(map(str, declared.files))
     say(f"Installing the libraries of {files} into {sys.prefix}")
     with TemporaryDirectory() as folder:
-        wanted, constraints = Path(folder, "requirements.txt"), Path(folder, "connserver.txt")
+        wanted = Path(folder, "requirements.txt")
+        constraints = Path(folder, "connserver.txt")
         # Without the first line, pip before version 25 would read paths in the code page of Windows.
         replace_file(wanted, "\n".join(["# coding: utf-8", *declared.lines]))
         replace_file(

@@ -50,7 +50,8 @@ def reset_world(
     `approve` first receives a question that says what will be deleted, and raises to cancel. There is no
     audit entry, because the audit log is deleted too.
     """
-    name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
+    name = config.cluster.name
+    folder = config.local.state_dir / config.cluster.name
     if is_restoring(config):
         refuse_during_restore(config)
     if is_running(config):

@@ -121,7 +121,8 @@ def await_start(config: ClusterConfig, command: list[str], say: Callable[[str], 
     """Run a `systemctl` command, which would wait for ever for workers that cannot load their plugins."""
     from connserver.admin.host.blockers import read_blockers
 
-    process, stuck_s = subprocess.Popen(command, stdin=subprocess.DEVNULL), 0
+    process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
+    stuck_s = 0
     try:
         while stuck_s < GIVE_UP_AFTER_S:
             with suppress(subprocess.TimeoutExpired):

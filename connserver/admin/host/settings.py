@@ -134,7 +134,8 @@ def plan_change(
     Raises ClusterError for a change between one machine and several, except to a single node.
     """
     config = with_safe_defaults(config)  # the number of machines may have changed
-    text, first = shared_text(config), next(iter(running.values()))
+    text = shared_text(config)
+    first = next(iter(running.values()))
     # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
     was_one_machine = is_one_machine(first.nodes)
     changes_transport = was_one_machine != is_one_machine(config.nodes)
@@ -146,7 +147,8 @@ def plan_change(
         )
     active_text = active.text or shared_text(first)
     per_node = [differences(with_shared(old, active_text), config) for old in running.values()]
-    digest, listed_nodes = digest_of(text), nodes_in(text)
+    digest = digest_of(text)
+    listed_nodes = nodes_in(text)
     staying = {node: old for node, old in running.items() if node in listed_nodes}
     locally_changed = [node for node, old in staying.items() if differences(with_shared(old, text), config)]
     needs_restart = read_at_start(config) != read_at_start(with_shared(config, active_text))
@@ -182,7 +184,8 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     does not mistake the file for a later edit. If a concurrent change wins, this raises ClusterError and
     reverts everything.
     """
-    folder, number = admin.locations.cluster_dir, change.replaces
+    folder = admin.locations.cluster_dir
+    number = change.replaces
     running = read_settings(folder)
     if change.config.shares_embedded:
         _require_shareable(running)
@@ -236,7 +239,8 @@ def _observe_restarts(
     proposed = number, digest_of(change.text)
     # The cluster drops a drained node by itself, which continues this change rather than superseding it.
     drained = {without_node_in(change.text, node) for node in removing_in(change.text)}
-    remaining, restarted_at = list(change.nodes), dict[str, float]()
+    remaining = list(change.nodes)
+    restarted_at = dict[str, float]()
     at_restart: dict[str, Status] = {}
     while remaining:
         if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
@@ -244,7 +248,8 @@ def _observe_restarts(
                 f"the supervisor rejected this host's new settings: {refusal}. Correct that, and run this "
                 "command again"
             )
-        snapshot, now = _try_snapshot(admin), admin.clock.monotonic()
+        snapshot = _try_snapshot(admin)
+        now = admin.clock.monotonic()
         waiting_for = NO_ANSWER
         if snapshot is not None and snapshot.settings.number > number and snapshot.settings.text in drained:
             proposed = snapshot.settings.number, snapshot.settings.digest

@@ -70,7 +70,8 @@ def edit_settings(
 @operation("config.pull", OPERATOR, Effect.CHANGES, in_console=False)
 def pull_settings(admin: Admin, *, load_config: ConfigLoader) -> list[Difference]:
     """Write the newer settings that cluster.toml lacks into it, and return them. Its own edits stay."""
-    file, state = admin.config.file, file_state(admin, admin.call(GetActiveSettings()))
+    file = admin.config.file
+    state = file_state(admin, admin.call(GetActiveSettings()))
     if state.written == state.wanted:
         return []
     text = file_text(admin.config, state.wanted)

@@ -95,7 +95,8 @@ class Progress:
 
 def progress(records: Sequence[ProcessRecord]) -> Progress:
     """Summarize a process table."""
-    steps, reached = [], []
+    steps = []
+    reached = []
     for role, title in ROLES.items():
         processes = [record for record in records if record.role == role]
         ready = sum(record.state == "ready" for record in processes)

@@ -113,7 +113,8 @@ def run_supervisor(
         first = config.host_nodes[0].name
 
         def log_as(config: ClusterConfig) -> None:
-            form, level = config.log.format, config.log.level
+            form = config.log.format
+            level = config.log.level
             telemetry.configure(node=first, name="supervisor", format=form, level=level, stream=stream)
 
         log_as(config)
@@ -164,7 +165,8 @@ class _Monitor:
         from connserver.supervisor.interface.process import MODULES, Supervisor
 
         self._reporter = reporter
-        self._config, self._locations = config, locations
+        self._config = config
+        self._locations = locations
         self._is_up = False
         self._has_all_nodes = len(config.host_nodes) == len(config.nodes)
         self._is_stopping = False
@@ -229,7 +231,8 @@ class _Monitor:
 
     async def _poll(self, lock: StateLock) -> None:
         """Update the progress of the start at intervals; after it, check that the state directory exists."""
-        blockers, begun = StartupBlockers(), self._loop.time()
+        blockers = StartupBlockers()
+        begun = self._loop.time()
         since = begun
         while not self._is_up:
             await asyncio.sleep(POLL_INTERVAL_S)

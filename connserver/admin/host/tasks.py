@@ -142,7 +142,8 @@ def run_detached(
 
     Other accounts can see the `arguments`, so they must not be secret. The environment is inherited.
     """
-    folder, local = admin.locations.cluster_dir, admin.config.local
+    folder = admin.locations.cluster_dir
+    local = admin.config.local
     # The lock is taken here and handed over, so that no command finds the task missing while it starts.
     lock = HostTask(folder, first).lock
     words = [str(lock), work.__module__, work.__name__, str(admin.config.file), str(local.state_dir)]
@@ -190,7 +191,8 @@ def follow_task(folder: Path, progress: Progress, clock: Clock = time) -> None:
 
     def observe() -> Iterator[Waiting]:
         nonlocal state
-        reported, is_running = 0, True
+        reported = 0
+        is_running = True
         while is_running:
             yield Waiting()
             is_running = is_task_running(folder)  # first, so that the last state read is the final one

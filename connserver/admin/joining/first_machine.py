@@ -63,7 +63,9 @@ def open_to_network(
 
 def open_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     """Do the work of `open_to_network`, in the process of a detached task. The argument is the host."""
-    (host,), file, local = arguments, admin.config.file, admin.config.local
+    (host,) = arguments
+    file = admin.config.file
+    local = admin.config.local
 
     def load_config(text: str | None) -> ClusterConfig:
         return load_cluster(file, flags=Overrides(node=local.node, state_dir=local.state_dir), text=text)

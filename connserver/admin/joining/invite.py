@@ -62,7 +62,8 @@ def invite_machines(
     if host not in ("", own.host):
         raise ClusterError(f"{own.name} already has the address {own.host}; omit --host")
     endpoint = Endpoint(own.host, port or own.gossip_port - 1)
-    invitations, expires_at = Invitations(admin.locations.cluster_dir), int(time.time()) + 60 * minutes
+    invitations = Invitations(admin.locations.cluster_dir)
+    expires_at = int(time.time()) + 60 * minutes
     tokens = [invitations.create(Invitation(expires_at, replaces)) for _ in range(count)]
     start_server(admin.config, own.name, endpoint)
     splits = sum(each.kind == "split" for each in nodes.status.operations)

@@ -196,7 +196,8 @@ def _install(
     file: Path, welcome: Welcome, fetch: Callable[[FileEntry, int], bytes], progress: Progress
 ) -> None:
     """Download the files. None that exists with another content is replaced."""
-    folder, secret_file = file.parent, find_secret_file(file)
+    folder = file.parent
+    secret_file = find_secret_file(file)
     targets = {
         secret_file if entry.path == welcome.cluster_secret else target_of(folder, entry): entry
         for entry in welcome.files

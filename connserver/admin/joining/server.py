@@ -57,7 +57,8 @@ def main(file: str, state_dir: str, node: str, address: str) -> None:
     def load_config(text: str | None) -> ClusterConfig:
         return load_cluster(Path(file), flags=Overrides(node=node, state_dir=Path(state_dir)), text=text)
 
-    config, endpoint = load_config(None), Endpoint.parse(address)
+    config = load_config(None)
+    endpoint = Endpoint.parse(address)
     telemetry.configure(node=node, name=PROCESS, format=config.log.format, level="info", stream=sys.stderr)
     invitations = Invitations(Locations(config).cluster_dir)
     is_reported = False

@@ -97,8 +97,10 @@ def propose_node(admin: Admin, name: str, address: str, level: int, load_config:
 
     `name` defaults to the node that has this address already, and otherwise to the next free one.
     """
-    nodes, (host, port) = NodeList(admin, load_config), _parse_address(address)
-    active, status = nodes.active, nodes.status
+    nodes = NodeList(admin, load_config)
+    host, port = _parse_address(address)
+    active = nodes.active
+    status = nodes.status
     if level < status.level:
         raise ClusterError(f"the cluster runs version {release()} of ConnServer; install that version")
     same = next(
@@ -313,7 +315,8 @@ class _NodeChange:
         config = replace(self._list.active, nodes=tuple(self._nodes.values()))
         if config.local.node is None:  # this host's supervisor runs all nodes
             return f"{node.name} starts on this machine."
-        file, secret = self._list.file.file.name, config.cluster_secret_file
+        file = self._list.file.file.name
+        secret = config.cluster_secret_file
         return (
             f"Start {node.name} on {node.host}: run `cs-cluster node invite` here, and its command there. Or "
             f"copy {file}{f', {secret.name}' if secret else ''} and the game's files there, and run "

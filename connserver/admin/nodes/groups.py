@@ -90,7 +90,8 @@ def split_group(
 def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[SplitPlan], None]) -> int:
     """Ask for approval and reserve the new group, whose number is returned."""
     before = admin.groups
-    after, new = groups_after_split(before, group), len(before)
+    after = groups_after_split(before, group)
+    new = len(before)
     refuse_split(status, group)
     approve(SplitPlan(group, new, after, next_ports(admin.config, new)))
     if admin.groups != before:  # the operator may have taken long to answer

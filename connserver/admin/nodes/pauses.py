@@ -41,5 +41,6 @@ class SplitPause:
         if usage is None or (usage.groups > self._new and probe(self._admin, self._new) is None):
             return False
         now = self._admin.clock.monotonic()
-        self.longest_s, self._served_at = max(self.longest_s, now - self._served_at), now
+        self.longest_s = max(self.longest_s, now - self._served_at)
+        self._served_at = now
         return True

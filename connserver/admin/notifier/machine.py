@@ -107,12 +107,14 @@ class Notifier:
         rank = self._ticket, self._node
         is_first = self._ticket > 0 and all(rank < (report.ticket, report.node) for report in others)
         self.is_sender = is_first and self._was_first
-        self._was_able, self._was_first = is_able, is_first
+        self._was_able = is_able
+        self._was_first = is_first
         self._is_outage = all(report.is_failing for report in others) and bool(self.failures)
 
     def observe(self, alerts: Iterable[Alert], status: Status | None, now: float) -> None:
         """Follow the current alerts. `status` is None if no gossip process of this host answers."""
-        elapsed_s, self._observed_at = min(now - self._observed_at, 2 * POLL_INTERVAL_S), now
+        elapsed_s = min(now - self._observed_at, 2 * POLL_INTERVAL_S)
+        self._observed_at = now
         if status and is_served(status) and all(node.state == "alive" for node in status.nodes):
             self._starting_until = -inf
         is_starting = now < self._starting_until
@@ -185,7 +187,8 @@ class Notifier:
             if (new.version, new.subjects) > (old.version, old.subjects):
                 self.notices[new.name] = new
                 self._ends += [(now, (new.name, subject)) for subject in {*old.subjects} - {*new.subjects}]
-                self._sent_at, self.failures = now, 0
+                self._sent_at = now
+                self.failures = 0
                 if new.severity != "critical":
                     self._warned_at = now
 

@@ -51,14 +51,17 @@ class NotifierJob:
     stall_problem = "The notifier hangs, so this machine sends no alerts. Check its disk."
 
     def __init__(self, admin: Admin) -> None:
-        self._admin, self._config, self._now = admin, admin.config, admin.clock.monotonic
+        self._admin = admin
+        self._config = admin.config
+        self._now = admin.clock.monotonic
         self._file = admin.locations.cluster_dir / NOTICES_FILE
         self._is_copy = is_copy(admin.config)
         self._stored: list[Notice] = []
         with suppress(OSError, msgspec.DecodeError):  # active alerts are then announced again
             self._stored = msgspec.json.decode(self._file.read_bytes(), type=list[Notice])
         self._notifier = Notifier(self._config.host_nodes[0].name, self._stored, self._now())
-        self._heartbeat_at, self._missed_heartbeats = -inf, 0
+        self._heartbeat_at = -inf
+        self._missed_heartbeats = 0
         self._webhook_error = self._heartbeat_error = self.last_success = self.problem = ""
 
     def run(self, now: float, *, retry_now: bool) -> None:
@@ -90,7 +93,8 @@ class NotifierJob:
 
     def _notify(self, file: Path, status: Status | None, reports: list[NotifierReport]) -> str:
         """Send a message if one is due. Returns why the webhook does not work, or ""."""
-        notifier, now = self._notifier, self._now()
+        notifier = self._notifier
+        now = self._now()
         published = notifier.report
         webhook = None
         file_error = ""
@@ -149,7 +153,8 @@ class NotifierJob:
                 if self._missed_heartbeats >= HEARTBEAT_ATTEMPTS:
                     self._heartbeat_error = f"Heartbeats are not delivered: {error}."
         else:
-            self._missed_heartbeats, self._heartbeat_error = 0, ""
+            self._missed_heartbeats = 0
+            self._heartbeat_error = ""
 
 
 def main(options: ProcessOptions) -> int:

@@ -56,7 +56,8 @@ class NotDelivered(ClusterError):
 
     def __init__(self, reason: str, status: int = 0, retry_after_s: float = 0.0) -> None:
         super().__init__(reason)
-        self.status, self.retry_after_s = status, retry_after_s
+        self.status = status
+        self.retry_after_s = retry_after_s
 
 
 class Message(NamedTuple):
@@ -124,7 +125,8 @@ class Webhook:
     def post(self, message: Message) -> None:
         """Send a message without mentions, markup or link previews."""
         text = _fit(message.lines)
-        url, headers = self._url, {"Content-Type": "application/json"}
+        url = self._url
+        headers = {"Content-Type": "application/json"}
         if self.service == "Discord":
             url = _DISCORD_VERSION.sub("/api/v10/webhooks/", url, count=1)
             url += "&wait=true" if "?" in url else "?wait=true"  # or a lost message returns no error

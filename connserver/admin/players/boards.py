@@ -48,12 +48,15 @@ class Board:
         self._name = name
         self._previous = previous
         if ranking := self._find_part("ranking", "find-season"):
-            self._part, self._kind = ranking, "ranking"
+            self._part = ranking
+            self._kind = "ranking"
             self._object = self._query("ranking", name, "find-season", previous=previous)["board"]
         elif leaderboard := self._find_part("board", "list-checksums"):
             if previous:
                 raise ClusterError(f"{name} is a Leaderboard, which has no seasons; omit --previous")
-            self._part, self._kind, self._object = leaderboard, "board", name
+            self._part = leaderboard
+            self._kind = "board"
+            self._object = name
         else:
             raise NotFound(
                 f"no attached plugin has a Leaderboard or Ranking named {name}; give the name with which its "
@@ -67,7 +70,8 @@ class Board:
 
     def find(self, player: str, on_page: Callable[[int], None]) -> BoardRow:
         """Find a player by login name or account name. `on_page` gets the number of rows searched so far."""
-        names, after = {player, login_name_of(self._admin, player)}, 0
+        names = {player, login_name_of(self._admin, player)}
+        after = 0
         while rows := self.read(after, PAGE_ROWS).rows:
             for row in rows:
                 if row.name in names:

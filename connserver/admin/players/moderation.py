@@ -131,7 +131,8 @@ def set_penalty(
     except NotFound:
         raise NotFound(f"no user has logged in as {name} yet; check the name") from None
     results = [parse_reply(reply, Penalty[float]) for reply in replies]
-    last, had = results[-1], any(result.had for result in results)
+    last = results[-1]
+    had = any(result.had for result in results)
     until = None if last.until is None else iso_time(last.until)
     return Penalty(last.user, last.penalty, until, last.because, last.by, had)
 
@@ -141,7 +142,8 @@ def _set_in_part(admin: Admin, part: str, user: str, order: GameFields) -> GameV
         return call_named(admin, "user", user, f"{part}.{JUDGE}", order)
     except NotFound:
         # An erased user who had a penalty or an open case has left a remnant, to which a tombstone points.
-        kind, name = f"{part_name(part)}-{TOMBSTONE}", format_oid(named_id("user", user))
+        kind = f"{part_name(part)}-{TOMBSTONE}"
+        name = format_oid(named_id("user", user))
         if part not in find_parts(admin, admin.group_of(kind, name), FIND_REMNANT):
             raise  # the tombstone's group does not run this part
         remnant = parse_oid(call_named(admin, kind, name, f"{part}.{FIND_REMNANT}", {})["result"])

@@ -115,7 +115,8 @@ def _read_guest(stored: StoredObject) -> tuple[str, str]:
 
 def read_names(admin: Admin, kinds: PartKinds, users: Collection[str]) -> dict[str, PlayerNames]:
     """Return the names of these login names. Chosen names are missing if a group cannot answer."""
-    accounts, shown = dict[str, str](), dict[str, str]()
+    accounts = dict[str, str]()
+    shown = dict[str, str]()
     with suppress(ClusterError):
         objects = read_player_objects(admin, users, [*kinds.account_records, *kinds.cards])
         if kinds.cards:

@@ -62,7 +62,8 @@ def read_player_objects(admin: Admin, users: Iterable[str], kinds: Sequence[str]
     """Return the objects of these kinds that belong to these login names, with one request per group."""
     if not kinds:
         return []
-    groups, by_group = admin.groups, dict[int, list[str]]()
+    groups = admin.groups
+    by_group = dict[int, list[str]]()
     for user in users:
         by_group.setdefault(groups.of(named_id("user", user)), []).append(user)
     return [

@@ -112,7 +112,8 @@ def _call(admin: Admin, kind: str, name: str, method: str, /, **fields: Any) -> 
 
 
 def _look_up(admin: Admin, shop: str, store: str, order: str) -> Any:
-    feed, method = f"{part_name(shop)}-refund-feed", f"{shop}.{store}.find-order"
+    feed = f"{part_name(shop)}-refund-feed"
+    method = f"{shop}.{store}.find-order"
     return _call(admin, feed, store, method, order_number=order)["sales"]
 
 

@@ -195,12 +195,14 @@ def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit =
     A search lists the user with exactly that login name, and then the users whose account names, display
     names and login names contain the text, in that order.
     """
-    kinds, users = read_part_kinds(admin), list[User]()
+    kinds = read_part_kinds(admin)
+    users = list[User]()
     if search and not after:
         exact_match = _find_login(admin, search) if len(search) <= USER_NAME_CHARS else None
         users += _with_names(admin, kinds, [exact_match] if exact_match else [])
         after = "names.0."
-    scans, deadline = name_scans(kinds, search), admin.clock.monotonic() + PAGE_TIMEOUT_S
+    scans = name_scans(kinds, search)
+    deadline = admin.clock.monotonic() + PAGE_TIMEOUT_S
     while cursor := _parse_name_cursor(after):
         number = int(cursor[1])
         if number >= len(scans):
@@ -231,7 +233,8 @@ def _search_names(
     """Return one page of a scan, without the users that another part of the search lists."""
     text = search_form(" ".join(search.split()))
     page = scan.page(admin, after)
-    users, cursor = list[User](), page.next
+    users = list[User]()
+    cursor = page.next
     for stored in page.rows:
         login, chosen = scan.read(stored)
         is_match = login and text in search_form(chosen) and search.lower() not in login.lower()
@@ -293,7 +296,8 @@ def reset_password(
         raise ClusterError(
             f"{account.user} is registered as {account.name}, which cannot change; omit the new account name"
         )
-    method, fields = f"{account.part}.{RESET_PASSWORD}", {"keep_identities": keep_identities}
+    method = f"{account.part}.{RESET_PASSWORD}"
+    fields = {"keep_identities": keep_identities}
     reply = parse_reply(call_method(admin, account.oid, method, fields), _ResetReply)
     return NewPassword(account.user, account.name, reply.signed_out, reply.password)
 

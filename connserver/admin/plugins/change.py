@@ -183,7 +183,8 @@ def roll_out(
     Without `check_backups`, only primaries try the change in a separate process. Backups still import it
     before the switch, and refuse it if they lack the memory, but the import may crash one of them.
     """
-    started_at, group_count = admin.clock.monotonic(), len(admin.groups)
+    started_at = admin.clock.monotonic()
+    group_count = len(admin.groups)
     if change.action == "rollback":
         _wait_for_primaries(admin, groups, show)
     skipped = _groups_with_change(admin, change, groups)
@@ -278,7 +279,8 @@ def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
     for group in others:
         check_deadline()
         plans.append(_check(admin, change, group, all_nodes, check_deadline))
-    invisible, impacts = _invisible_fields(plans), _impacts(plans)
+    invisible = _invisible_fields(plans)
+    impacts = _impacts(plans)
     if len(plans) < len(groups):
         invisible = [replace(field, objects=None) for field in invisible]
         impacts = [replace(impact, is_partial=True) for impact in impacts]
@@ -409,7 +411,8 @@ def _unchanged(error: ClusterError, where: str) -> ClusterError:
 
 def _other_versions(admin: Admin, change: Change, plans: dict[int, PluginPlan]) -> dict[int, str]:
     """Return the digest of each group in the cluster that runs another version than the new one."""
-    groups, plan = all_groups(admin), next(iter(plans.values()))
+    groups = all_groups(admin)
+    plan = next(iter(plans.values()))
     if change.action == "rollback":  # it can be urgent, so it does not depend on groups that it leaves alone
         groups = [group for group in groups if group in plans or route_of(admin, group).state == "ready"]
     plugins = running_plugins(admin, groups)
@@ -474,7 +477,8 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         return
     arguments = asdict(change.approved_request(group, plan))
     loaded_pids: dict[str, int] = {}  # by node
-    where, sent_at = f"group {group}", 0.0
+    where = f"group {group}"
+    sent_at = 0.0
 
     def before_sending(step: str) -> None:
         nonlocal sent_at

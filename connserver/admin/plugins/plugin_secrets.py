@@ -43,7 +43,8 @@ def set_secret(
     """Set or replace a secret. `warn` is called if a key file had to be created."""
     from connserver.plugin.secret_cipher import encrypt
 
-    ciphertext, updated = encrypt(_ensure_key_file(admin.config, warn), name, value), time.time()
+    ciphertext = encrypt(_ensure_key_file(admin.config, warn), name, value)
+    updated = time.time()
     results = _call_all_groups(admin, lambda group: SetSecret(group, name, ciphertext, updated), show)
     return SecretChanged(name, groups=len(results))
 
@@ -69,7 +70,8 @@ def list_secrets(admin: Admin, *, show: Callable[[str], None] = ignore) -> Secre
 
 
 def _merge(copies: Sequence[SecretRow], group_count: int) -> SecretRow:
-    name, update_times = copies[0].name, {copy.updated for copy in copies}
+    name = copies[0].name
+    update_times = {copy.updated for copy in copies}
     problem = next((copy.problem for copy in copies if copy.problem), "")
     if len(copies) < group_count or len(update_times) > 1:
         problem = f"a change of {name} has not reached all partition groups. Set or remove it again"

@@ -28,7 +28,8 @@ def ready_workers(admin: Admin, group: int, *, skip_others: bool = False) -> lis
     Without `skip_others`, raises Retryable if one is not ready: an earlier attempt may have ended it, and
     this one may end another.
     """
-    route, status = route_of(admin, group), admin.call(GetStatus())
+    route = route_of(admin, group)
+    status = admin.call(GetStatus())
     nodes = [node for node in route.replicas if node in live_nodes(status)]
     workers = []
     for node in sorted(nodes, key=lambda node: node == route.node):

@@ -76,7 +76,8 @@ class Costs:
             activity = "idle"
         self._groups[group][activity] += samples
         if in_game:
-            handler, line = in_game[0], in_game[-1]
+            handler = in_game[0]
+            line = in_game[-1]
             self._handlers[handler.function, self._game_file(handler)] += samples
             # From the worker's copy, because the author may have edited the original since.
             source = linecache.getline(line.file, line.line).strip()

@@ -41,7 +41,8 @@ class Box:
 
 def render(root: Box) -> bytes:
     """Return the graph, with callers above their callees. It fills the width of a browser's window."""
-    elements, rows = [], 0
+    elements = []
+    rows = 0
     pending = [(root, 0, 0.0)]
     while pending:
         box, row, left = pending.pop()

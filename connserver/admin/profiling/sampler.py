@@ -56,7 +56,8 @@ class Sampler:
 
     def __init__(self, name: str, pid: int, seconds: float, folder: Path) -> None:
         self._name = name
-        self._output, self._log = folder / f"{pid}.json", folder / f"{pid}.log"
+        self._output = folder / f"{pid}.json"
+        self._log = folder / f"{pid}.log"
         options = [
             "--nonblocking",  # by default, py-spy suspends the process for every sample
             "--idle",  # a handler that waits for a file or socket delays its group too

@@ -203,7 +203,8 @@ def _take_archive(admin: Admin, plan: RecoveryPlan) -> None:
 
 def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
     """Begin all eras, then wait until the groups are served. One group's error does not stop the others."""
-    groups, failures = [], []
+    groups = []
+    failures = []
     for source in sources:
         try:
             if source.keeps_era:

@@ -158,7 +158,8 @@ def choose_source(
         raise ClusterError(f"no node with a replica of group {group} can be reached; start {_join(replicas)}")
     if archive.is_foreign and not from_archive:
         return _choose_with_foreign_archive(group, replicas, states, archive, node=node, served=served)
-    unreachable, best = _unreachable(replicas, states), _best_log(states)
+    unreachable = _unreachable(replicas, states)
+    best = _best_log(states)
     is_archive_ahead = best.has_log and not best.fits(archive)
     _refuse_healthy(group, replicas, states, unreachable, is_archive_ahead=is_archive_ahead)
     if node is not None:
@@ -400,7 +401,8 @@ def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence
 
 def _above(archive: Archive, states: Sequence[LogState]) -> tuple[int, int]:
     """Return the greatest era and view of any node or the archive. The new ones must be greater."""
-    eras, views = [state.era for state in states], [state.view for state in states]
+    eras = [state.era for state in states]
+    views = [state.view for state in states]
     return max(archive.era, *eras), max(archive.view, *views)
 
 

@@ -152,7 +152,8 @@ class Survey:
 
     def _inspect(self, group: GroupStatus, nodes: Sequence[str]) -> tuple[list[LogState], Archive]:
         """Return the state of a group on those of `nodes` that answer, and in the archive."""
-        states, archive = [], Archive(error="no node has answered")
+        states = []
+        archive = Archive(error="no node has answered")
         for node in nodes:
             try:
                 log = self._admin.call(InspectReplica(group=group.id, node=node))

@@ -79,7 +79,8 @@ class _Restore:
         self._chunks = list(self._read_chunks())
 
     def plan(self, admin: Admin) -> Plan:
-        history, layout = self._history, self._layout
+        history = self._history
+        layout = self._layout
         entities = AreaEntities(history, layout, self._since, self._changed)
         self._refuse_after_reset(entities.existed or any(chunk.then for chunk in self._chunks))
         actions = {row.action for chunk in self._chunks for row in chunk.changes} | entities.actions
@@ -139,7 +140,8 @@ class _Restore:
         return [f"More of {', '.join(kinds)} keep appearing; change the plugin to stop them."]
 
     def _name(self) -> str:
-        layout, instance = self._layout, split_place(self._layout.place)[1]
+        layout = self._layout
+        instance = split_place(self._layout.place)[1]
         place = f"{layout.world} {layout.map}" + (f", instance {instance}" if instance else "")
         corners = "({}, {}) to ({}, {})".format(*layout.corners)
         return f"{place}, {corners}, as of {format_time(self._since)} UTC"
@@ -163,7 +165,8 @@ class _Restore:
 
     def _read_chunks(self) -> Iterator[_Chunk]:
         """Read the changed chunks in and next to the area, where an entity of the area can reach."""
-        history, layout = self._history, self._layout
+        history = self._history
+        layout = self._layout
         left, top, right, bottom = (each * layout.resolution // CHUNK_TILES for each in layout.corners)
         for oid in self._changed:
             image = history.last_state(oid)

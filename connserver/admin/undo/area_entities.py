@@ -104,7 +104,8 @@ class AreaEntities:
         return bool(entity.history.timers()) or self._history.declarations.kinds[entity.last.kind].is_active
 
     def _read(self, body: int) -> _Changed | None:
-        history, layout = self._history, self._layout
+        history = self._history
+        layout = self._layout
         image = history.last_state(body)
         if image is None or image.kind not in layout.entity_kinds:
             return None
@@ -136,10 +137,13 @@ class AreaEntities:
 
     def choose(self, admin: Admin, plan: Plan, options: Options) -> None:
         """Select the entities to restore, and list the others in the plan."""
-        inside, untraced, ended = self._inside_now(admin), Counter[str](), Counter[str]()
+        inside = self._inside_now(admin)
+        untraced = Counter[str]()
+        ended = Counter[str]()
         erasing = erasing_actions(self._history)
         for oid, entity in self._entities.items():
-            state, kind = fields_of(entity.last) or {}, entity.last.kind
+            state = fields_of(entity.last) or {}
+            kind = entity.last.kind
             is_on_map = place_of(state.get("zone", "")) == self._layout.place
             is_here = is_on_map and (entity.now is None or oid in inside)
             if state.get("spawn_point") and entity.then is None:
@@ -320,7 +324,8 @@ class AreaEntities:
 
     def _timers_then_in(self, body: int) -> dict[int, list[Image]]:
         """Return the timers that the partition of a body had at the time, by their objects."""
-        history, partition = self._history, partition_of(body)
+        history = self._history
+        partition = partition_of(body)
         if partition not in self._former_timers:
             timers = {timer.oid: timer for timer in history.timers_in(partition)}
             for oid in history.changed_in(partition, self._since):

@@ -193,8 +193,12 @@ def _wait_for_result(admin: Admin, undo: UUID) -> None:
 
 def reversal_of(undoing: ObjectUndo) -> Reversal:
     """Describe what the cluster must do with an object, with only the fields that differ."""
-    image, present, target, rules = undoing.image, undoing.before, undoing.after, undoing.rules
-    fields, entity = fields_of(image) or {}, undoing.entity
+    image = undoing.image
+    present = undoing.before
+    target = undoing.after
+    rules = undoing.rules
+    fields = fields_of(image) or {}
+    entity = undoing.entity
     name = str(fields.get("name" if image.kind == TIMER else NAME, ""))
     volatile = None if undoing.volatile is None else [list(path) for path in undoing.volatile]
     if image.kind == TIMER:

@@ -689,7 +689,8 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
         change = next(newer, None)
         for timer_change, rows in sorted(timers, key=lambda pair: pair[0].position, reverse=True):
             while change is not None and change.position > timer_change.position:
-                state, change = change.before, next(newer, None)
+                state = change.before
+                change = next(newer, None)
             if state is not None:
                 empty = replace(timer_change, oid=target, before=state, after=state, recorded=None, binds=0)
                 rows.append(empty)

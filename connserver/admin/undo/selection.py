@@ -32,7 +32,8 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
     """Plan to undo the actions by and on a user that began after `since`."""
     with open_history(admin, consistent=True) as history:
         login = login_name_of(admin, user)
-        selection, notes = Selection(admin, history, replace(options, user=login)), []
+        selection = Selection(admin, history, replace(options, user=login))
+        notes = []
         history_start = history.start_of(history.groups)
         if history_start > since:
             notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
@@ -92,7 +93,9 @@ class Selection:
 
     def plan(self, actions: list[UUID], chosen: set[UUID], *, of_server: bool = False) -> Plan:
         """Plan to reverse the `chosen` among these actions, and whatever any of them has led to."""
-        history, ignored, others = self._history, self.ignored - chosen, list[Change]()
+        history = self._history
+        ignored = self.ignored - chosen
+        others = list[Change]()
         limit = MAX_UNDO_ACTIONS - len(chosen)
         found = find_consequences(
             history, actions, limit, ignored=ignored, undone=self.undone, of_server=of_server, for_undo=True

@@ -223,13 +223,15 @@ class Ties:
 
     def live_roots(self, plan: Plan) -> set[UUID]:
         """Return the reversed actions that can have more consequences until the plan is executed."""
-        found, ended = self._found, {each.image.oid for each in plan.objects if each.before is not None}
+        found = self._found
+        ended = {each.image.oid for each in plan.objects if each.before is not None}
         sources = (found.repeating | found.active).items()
         return {found.roots[action] for oid, action in sources if oid in ended and action in found.roots}
 
     def with_volatile(self, plan: Plan) -> list[ObjectUndo]:
         """Mark what those consequences keep changing, or the undo would be refused again and again."""
-        found, live = self._found, self.live_roots(plan)
+        found = self._found
+        live = self.live_roots(plan)
         changes: dict[int, list[Change]] = defaultdict(list)
         for action in {link.action for link in found.links if link.kind in ("run", "act")}:
             if found.roots.get(action) in live and action not in self._stays:

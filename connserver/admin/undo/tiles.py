@@ -57,7 +57,8 @@ class TileHistory:
         if self._first_kept(self._deletions, row):
             raise Conflict("was reset since")
         before, after = fields_of(row.before), fields_of(row.after)
-        chunk, different = after or before or {}, changed_tiles(after, present)
+        chunk = after or before or {}
+        different = changed_tiles(after, present)
         self.check_room(row, present)
         reasons = {}
         for tile, (_, new_id) in changed_tiles(before, after).items():
@@ -87,7 +88,8 @@ class TileHistory:
 
     def _obstacle(self, row: Change, spot: int, layers: Iterable[str]) -> str:
         """Describe a later change of a tile in one of these layers, or a later entity on it. Otherwise ""."""
-        chunk, index = fields_of(row.after or row.before) or {}, spot % CHUNK_AREA
+        chunk = fields_of(row.after or row.before) or {}
+        index = spot % CHUNK_AREA
         for layer in layers:
             if kept := self._first_kept(self._by_tile.get(index, {}).get(layer, []), row):
                 return self._describe(describe_tile(chunk, (layer, index)), kept)

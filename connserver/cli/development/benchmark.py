@@ -280,7 +280,8 @@ def _find_gateways(
         endpoints = [Endpoint.parse(text) for text in addresses]
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--address") from None
-    reported, processes = list[Endpoint](), ServerProcesses({})
+    reported = list[Endpoint]()
+    processes = ServerProcesses({})
     try:
         if config is not None:
             with Admin(config, Locations(config)) as cluster:

@@ -163,7 +163,8 @@ def _run(
     """Apply an action to each order, and exit with 1 if it has failed for any."""
     remaining = dict.fromkeys(order.strip() for order in orders)
     rows: list[SaleRow] = []
-    total, failures = len(remaining), 0
+    total = len(remaining)
+    failures = 0
     with TerminalProgress() as progress:
         for number, order in enumerate([*remaining], 1):
             progress.show(f"order {number:,} of {total:,}")

@@ -100,5 +100,6 @@ def close_command(context: click.Context, room: str, as_json: bool) -> None:
     if as_json:
         print_json(closed)
     else:
-        members, deleted = counted(closed.members, "member"), counted(events, "stored event")
+        members = counted(closed.members, "member")
+        deleted = counted(events, "stored event")
         echo(f"{closed.room}: closed, with {members}; deleted {deleted}")

@@ -159,7 +159,8 @@ def undo_command(
             parse_area(area)
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint="--area") from None
-    undo, action_id = None, None if action is None else str(action)
+    undo = None
+    action_id = None if action is None else str(action)
     with admin(context) as cluster:
         if user:
             user = choose_user(cluster, user, is_login=is_login, harms=True)

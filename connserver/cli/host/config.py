@@ -48,7 +48,8 @@ def show(context: click.Context, as_json: bool) -> None:
       cs-cluster config show
     """
     with admin(context) as cluster:
-        document, name = show_settings(cluster), cluster.config.file.name
+        document = show_settings(cluster)
+        name = cluster.config.file.name
     if as_json:
         print_json(document)
         return

@@ -122,7 +122,8 @@ def free(context: click.Context, yes: bool) -> None:
     from connserver.admin.host.full_disk import remedies
     from connserver.config.active_settings import active_config
 
-    config, outcome = active_config(load(context)), "Nothing was deleted."
+    config = active_config(load(context))
+    outcome = "Nothing was deleted."
     for remedy in remedies(config):
         confirm(f"Delete {remedy.description}?", yes=yes)
         remedy.delete()

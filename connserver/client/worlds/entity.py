@@ -82,5 +82,6 @@ class Entity(Generic[S]):
     def _follow_route(self) -> None:
         """Blend over to the server's route, if the entity is being drawn and the route is new."""
         if self._trajectory is not None and (route := self._seen.route) is not self._trajectory.route:
-            time, has_teleported = self._drawn_time(), is_teleport(self._trajectory.route, route)
+            time = self._drawn_time()
+            has_teleported = is_teleport(self._trajectory.route, route)
             self._trajectory.add(route, max(route.start, time), time, has_teleported=has_teleported)

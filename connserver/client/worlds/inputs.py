@@ -100,7 +100,9 @@ class AvatarInputs:
 
     def release(self) -> None:
         """Forget the held direction without stopping the avatar."""
-        self._held, self._steered, self._needs_steer = (0, 0), (0, 0), False
+        self._held = (0, 0)
+        self._steered = (0, 0)
+        self._needs_steer = False
 
     def steer_again(self) -> None:
         """Note that the avatar's route may no longer follow the held direction."""
@@ -114,7 +116,8 @@ class AvatarInputs:
 
     def forget(self) -> None:
         """Forget the inputs of an earlier session, whose acknowledgements have ended with it."""
-        self._pending, self._move = [], None
+        self._pending = []
+        self._move = None
 
     def acknowledge(self, ack: int, lost: range) -> None:
         """Take a frame's `ack` and `lost`. After a failover, `ack` can be lower than before."""
@@ -131,9 +134,11 @@ class AvatarInputs:
 
     def flush(self) -> None:
         """Forget the inputs that must have been lost, and send what is due."""
-        now, move = local_time(), self._move
+        now = local_time()
+        move = self._move
         self._pending = [each for each in self._pending if now - each.sent_at <= PENDING_S]
-        is_steer, is_pending = move is not None and move.method == STEER, move in self._pending
+        is_steer = move is not None and move.method == STEER
+        is_pending = move in self._pending
         is_lost = self._is_move_unconfirmed and not is_pending
         has_lost_steer = is_steer and is_lost
         if has_lost_steer or self._is_turn_due():
@@ -146,6 +151,8 @@ class AvatarInputs:
         if self._needs_steer:
             dx, dy = self._held if self.any_angle else nearest_of_eight(*self._held)
             if self._send(STEER, {"dx": dx, "dy": dy}, self._link.now()):
-                self._needs_steer, self._steered, self._steered_at = False, self._held, now
+                self._needs_steer = False
+                self._steered = self._held
+                self._steered_at = now
         elif is_lost and move is not None:
             self._send(WALK, move.args, move.time)

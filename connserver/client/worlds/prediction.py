@@ -15,7 +15,8 @@ from connserver.protocol.staircases import IsFree, Pair
 
 def predict_steer(route: Route, time: float, dx: int, dy: int, speed: float, tiles: WorldMap) -> Route:
     """Return the route with which the server replaces `route` for a steer at `time`."""
-    start, resolution = max(time, route.start), tiles.resolution
+    start = max(time, route.start)
+    resolution = tiles.resolution
     point = route.position(start)
     x, y = (
         resolution * (round_within_tile(at, resolution) if is_heading(dx, dy) else to_units(at) / PRECISION)
@@ -44,7 +45,8 @@ class _Sheet:
         self.is_free(column, row)
 
     def is_free(self, column: int, row: int) -> bool:
-        levels, ground = self._levels, self._tiles._ground
+        levels = self._levels
+        ground = self._tiles._ground
         if (column, row) not in levels:
             neighbors = (column + 1, row), (column, row + 1), (column - 1, row), (column, row - 1)
             around = [tile for tile in neighbors if levels.get(tile)]
@@ -61,7 +63,8 @@ class _Sheet:
 
     def profile(self, route: Route) -> list[float]:
         """Return distances along a route, a tile apart, each followed by its elevation, in hundredths."""
-        resolution, samples = self._tiles.resolution, list[float]()
+        resolution = self._tiles.resolution
+        samples = list[float]()
         for step in range(1, ceil((route.end - route.start) * route.speed * resolution) + 1):
             x, y = route.position(route.start + step / resolution / route.speed)
             if level := self._levels.get((floor(x * resolution), floor(y * resolution))):

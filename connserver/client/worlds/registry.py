@@ -39,7 +39,8 @@ class Worlds:
     async def join(self, name: str, join: _Join, *, chunks: bool) -> World[Any]:
         """Return the world with this name, joining it unless the client is in it."""
         async with self._joining:
-            known, room = self._worlds.get(name), self._session.rooms.get(name)
+            known = self._worlds.get(name)
+            room = self._session.rooms.get(name)
             if known is not None and not known.gone and not known._room._end_reason:
                 return known
             self.unrequested.discard(name)
@@ -69,7 +70,8 @@ class Worlds:
         """Hand a received message to its world, if it has one. Returns what the session should see."""
         if not self._worlds and "avatar" not in message:
             return message
-        msg, name = text(message, "msg"), text(message, "room").partition(":")[0]
+        msg = text(message, "msg")
+        name = text(message, "room").partition(":")[0]
         if "status" in message:
             world = self._worlds.get(msg.removesuffix(".chunk")) if msg.endswith(".chunk") else None
             if world is None or text(message, "id") not in world._loader.loading:
@@ -88,7 +90,8 @@ class Worlds:
         return _HANDLED
 
     def _full_snapshot(self, name: str, frame: Message) -> Message:
-        world, room = self._worlds.get(name), self._session.rooms.get(name)
+        world = self._worlds.get(name)
+        room = self._session.rooms.get(name)
         if self._session.is_leaving(name):
             return _HANDLED
         if world is None or (

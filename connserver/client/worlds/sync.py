@@ -117,6 +117,7 @@ class SyncWorld(SyncMembership):
 
 
 def _snapshot(entity: Entity[Any]) -> EntitySnapshot:
-    drawn, time = entity._drawn(), entity._drawn_time()
+    drawn = entity._drawn()
+    time = entity._drawn_time()
     pose = *drawn.position(time), drawn.is_moving(time), drawn.direction(time), drawn.elevation(time)
     return EntitySnapshot(entity.id, entity.kind, deepcopy(entity.fields), *pose)

@@ -73,7 +73,8 @@ class WorldMap:
             levels = [ids[line * CHUNK_TILES + bit] for ids in chunk.layers[::2]]
             distances = [abs(each - level) if each else inf for each in levels]
             number = distances.index(min(distances))
-            level, line = levels[number], line + number * CHUNK_TILES
+            level = levels[number]
+            line = line + number * CHUNK_TILES
         return level, line >= len(chunk.solid) or not chunk.solid[line] >> bit & 1
 
     def tile(self, layer: str | int, x: float, y: float) -> int | None:
@@ -81,11 +82,8 @@ class WorldMap:
 
         `layer` is a name or an index into `layers`. The ID includes Tiled's flip flags.
         """
-        if isinstance(layer, str):
-            has_layer = layer in self.layers
-        else:
-            has_layer = layer in range(len(self.layers))
-        if not has_layer:
+        choices = self.layers if isinstance(layer, str) else range(len(self.layers))
+        if layer not in choices:
             raise ValueError(
                 f"the map {self.name} has no layer {layer}; its layers are {', '.join(self.layers)}"
             )
@@ -100,7 +98,8 @@ class WorldMap:
 
     def _locate(self, x: float, y: float) -> tuple[Chunk | None, int, int]:
         x, y = x * self.resolution, y * self.resolution
-        (cx, column), (cy, row) = divmod(int(x), CHUNK_TILES), divmod(int(y), CHUNK_TILES)
+        cx, column = divmod(int(x), CHUNK_TILES)
+        cy, row = divmod(int(y), CHUNK_TILES)
         return self._chunks.get(("" if self.editable else self.digest, cx, cy)), column, row
 
 
@@ -117,7 +116,9 @@ class ChunkLoader:
         self._retry_at = 0.0
 
     def load_around(self, tiles: WorldMap, x: float, y: float, sight: float) -> None:
-        x, y, sight = x * tiles.resolution, y * tiles.resolution, sight * tiles.resolution
+        x = x * tiles.resolution
+        y = y * tiles.resolution
+        sight = sight * tiles.resolution
         columns, rows = tiles.width * tiles.resolution, tiles.height * tiles.resolution
         reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES)
         missing = []

@@ -41,7 +41,8 @@ class Trajectory:
 
     def position(self, time: float) -> tuple[float, float]:
         segment = self._segment_at(time)
-        (x, y), weight = segment.route.position(time), exp(min(0.0, segment.since - time) / BLEND_S)
+        x, y = segment.route.position(time)
+        weight = exp(min(0.0, segment.since - time) / BLEND_S)
         return x + segment.error_x * weight, y + segment.error_y * weight
 
     def elevation(self, time: float) -> float | None:
@@ -58,7 +59,8 @@ class Trajectory:
 
     def add(self, route: Route, since: float, time: float, *, has_teleported: bool) -> None:
         """Continue with `route` at `since`. `time`: the time that is being drawn."""
-        drawn, (x, y) = self.position(since), route.position(since)
+        drawn = self.position(since)
+        x, y = route.position(since)
         if has_teleported or dist(drawn, (x, y)) > MAX_BLEND_TILES:
             drawn = x, y
         segment = _Segment(route, since, drawn[0] - x, drawn[1] - y, self.direction(since))

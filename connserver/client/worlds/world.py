@@ -115,7 +115,8 @@ class World(Generic[S]):
     @property
     def render_time(self) -> float:
         """The server time at which other entities are drawn now: about two ticks and a round trip ago."""
-        now, latency = local_time(), self._link.rtt() / 2
+        now = local_time()
+        latency = self._link.rtt() / 2
         goal = latency + min(latency, MAX_STEER_DELAY_S) + DELAY_TICKS / self._state.description["hz"]
         self._delay = ease(self._delay, goal, now - self._eased_at) if self._delay else goal
         self._eased_at = now
@@ -225,7 +226,8 @@ class World(Generic[S]):
 
     def _receive(self, frame: Message) -> bool:
         """Apply a frame. Returns False if it is from a zone that the avatar has left."""
-        state, inputs = self._state, self._inputs
+        state = self._state
+        inputs = self._inputs
         is_active = bool(self._entities) and (inputs.needs_upkeep or self.me._trajectory is not None)
         avatar = state.entities.get(state.avatar) if is_active else None
         before = (avatar.route, avatar["speed"]) if avatar else None
@@ -270,17 +272,21 @@ class World(Generic[S]):
 
     def _apply(self, changes: WorldChanges, time: float) -> None:
         """Apply a frame's changes. Removals and others' events wait until `time` is drawn."""
-        entities, avatar, now = self._entities, self._state.avatar, self._link.now
+        entities = self._entities
+        avatar = self._state.avatar
+        now = self._link.now
         events = changes.events if self._listeners.get("event") else []
         if changes.left or events:
             events = self._delay_until(time, [entities[seen.id] for seen in changes.left], events)
-        entered, changed = [], [entities[seen.id] for seen in changes.changed]
+        entered = []
+        changed = [entities[seen.id] for seen in changes.changed]
         for seen in changes.entered:
             if (entity := entities.get(seen.id)) is None:
                 entities[seen.id] = Entity(seen, now, now if seen.id == avatar else self._read_render_time)
                 entered.append(entities[seen.id])
             else:  # it has returned before its removal was shown
-                entity._seen, entity._departure = seen, None
+                entity._seen = seen
+                entity._departure = None
                 changed.append(entity)
         for entity in changed:
             entity.kind = entity._seen.kind
@@ -295,7 +301,8 @@ class World(Generic[S]):
         self, time: float, leaving: list[Entity[Any]], events: list[WorldEvent]
     ) -> list[WorldEvent]:
         """Queue removals and events until `time` is drawn, and return the events that do not wait."""
-        wait_s, avatar = min(time - self.render_time, self._delay), self._state.avatar
+        wait_s = min(time - self.render_time, self._delay)
+        avatar = self._state.avatar
         later = _DelayedFrame(local_time() + wait_s, leaving, [])
         for entity in leaving:
             entity._departure = later
@@ -310,7 +317,8 @@ class World(Generic[S]):
 
     def _show_delayed(self, ahead_s: float = 0.0) -> None:
         """Show the removals and events that are due within `ahead_s`, and set a timer for the next."""
-        delayed, now = self._delayed, local_time()
+        delayed = self._delayed
+        now = local_time()
         while delayed and delayed[0].due_at <= now + ahead_s:
             self._show(delayed.popleft())
         if self._delay_timer is not None:
@@ -350,10 +358,12 @@ class World(Generic[S]):
 
     def _predict(self, has_teleported: bool) -> None:
         """Draw the avatar on the route that the server will have after the pending steers."""
-        me, steers = self.me, list(self._inputs.pending_steers()) if self._wants_chunks else []
+        me = self.me
+        steers = list(self._inputs.pending_steers()) if self._wants_chunks else []
         if not steers and me._trajectory is None:
             return
-        route, time = me._seen.route, self._link.now()
+        route = me._seen.route
+        time = self._link.now()
         for steer in steers:
             route = predict_steer(route, *steer, me._seen["speed"], self.map)
         if route is not me._drawn().route:

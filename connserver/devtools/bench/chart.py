@@ -110,7 +110,8 @@ def _latency(result: Result, left: float) -> list[str]:
         _line("grid", left, PLOT_TOP + PLOT_HEIGHT, left + PLOT_WIDTH, PLOT_TOP + PLOT_HEIGHT),
     ]
     for index, count in sorted(bars.items()):
-        height, gap = max(count / max_count * PLOT_HEIGHT, 1), min(2.0, width / 4)
+        height = max(count / max_count * PLOT_HEIGHT, 1)
+        gap = min(2.0, width / 4)
         x, y = left + (index - first) * width + gap / 2, PLOT_TOP + PLOT_HEIGHT - height
         geometry = f'x="{x:.1f}" y="{y:.1f}" width="{width - gap:.1f}" height="{height:.1f}"'
         parts.append(f'<rect class="bar" {geometry}/>')

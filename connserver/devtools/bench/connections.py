@@ -60,7 +60,8 @@ class Connections:
         connection.socket = sock = socket.socket(family, socket.SOCK_STREAM)
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.unread, connection.unsent = b"", data
+        connection.unread = b""
+        connection.unsent = data
         problem = sock.connect_ex((host, port))
         self._open[sock.fileno()] = connection
         self._poller.register(sock.fileno(), system.Poller.READABLE | system.Poller.WRITABLE)

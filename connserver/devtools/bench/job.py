@@ -76,7 +76,8 @@ class Job:
             return f"{PREFIX}{self.run}-{number % self.rooms}"
         if self.load != "commits":
             return ""
-        user_range, attempt = partition_of(oid) * PARTITION_RANGES >> 16, 0
+        user_range = partition_of(oid) * PARTITION_RANGES >> 16
+        attempt = 0
         while True:
             name = f"{PREFIX}{self.run}-{number}-{attempt}"
             if partition_of(named_id("room", name)) * PARTITION_RANGES >> 16 == user_range:

@@ -107,7 +107,8 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
         per_client /= max(job.members, 1)
     per_client = max(per_client, result.rate / max(result.clients, 1))
     if job.load != "logins":
-        max_messages, max_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
+        max_messages = limits.get("messages_per_s", 0)
+        max_bytes = limits.get("bytes_per_s", 0)
         if max_messages and per_client >= NEAR_LIMIT_SHARE * max_messages:
             lines.append(
                 f"each client may send {max_messages} messages a second: raise messages_per_s in [limits]"

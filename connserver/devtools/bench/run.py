@@ -180,20 +180,23 @@ def _measure(
     """Start the load, and collect the reports of the warm-up and of the measured time."""
     generators.broadcast(f"go {time.monotonic() + START_DELAY_S}")
     before: dict[str, float] = {}
-    started_at, own_cpu = 0.0, [0.0]
+    started_at = 0.0
+    own_cpu = [0.0]
     for number in range(1, count + 1):
         newest = generators.interval()
         add(result, newest, measured=number > WARM_UP_REPORTS)
         show(1, f"{sum(report['done'] for report in newest) / REPORT_INTERVAL_S:,.0f}/s")
         if number == WARM_UP_REPORTS:
-            started_at, before = time.monotonic(), servers.seconds()
+            started_at = time.monotonic()
+            before = servers.seconds()
             own_cpu = [report["cpu_s"] for report in newest]
         if any("end" in report for report in newest):
             break
     if not result.timeline:
         return
     # Reports are read a little later than they are made, so this is the average over nearly the same time.
-    after, share = servers.seconds(), result.seconds / (time.monotonic() - started_at)
+    after = servers.seconds()
+    share = result.seconds / (time.monotonic() - started_at)
     result.cpu_s = {kind: (after[kind] - before[kind]) * share for kind in after}
     used = [report["cpu_s"] - first for report, first in zip(newest, own_cpu, strict=True)]
     result.generator_cores = max(used) * share / result.seconds

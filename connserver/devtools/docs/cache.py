@@ -35,7 +35,8 @@ def cache_directory() -> Path:
 
 def cached_site(cache: Path, fingerprint: str, render: Callable[[], Mapping[str, bytes]]) -> Path:
     """Return the directory of the site with this fingerprint, calling `render` if it is not cached."""
-    site, scratch = cache / fingerprint, cache / "scratch"
+    site = cache / fingerprint
+    scratch = cache / "scratch"
     try:
         # The parent also caches the native plugin host, which refuses a directory that others can write to.
         system.make_private_directory(cache.parent)

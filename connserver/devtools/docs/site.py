@@ -58,7 +58,8 @@ class Site:
 
     def render(self) -> dict[str, bytes]:
         """Return the contents of the site's files, by relative path."""
-        layout, api = Layout(self._navigation), ApiLinker(self._pages)
+        layout = Layout(self._navigation)
+        api = ApiLinker(self._pages)
         files = {f"static/{path.name}": path.read_bytes() for path in _static_files()}
         files[INDEX_URL] = render_index(self._pages.values())
         files[SEARCH_URL] = layout.render(SEARCH_URL, "Search", SEARCH_CONTENT)

@@ -218,7 +218,8 @@ def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str
     names = {class_, *RESERVED}
     fields = []
     for member in members:
-        shape, key = _shape(member.type), json.dumps(member.name, ensure_ascii=False)
+        shape = _shape(member.type)
+        key = json.dumps(member.name, ensure_ascii=False)
         if member.is_optional:
             shape = replace(shape, can_be_null=True)
         read = shape.read(f"Fields.Get({key})", f"Fields.{GETTERS[shape.received]}({key})")
@@ -234,7 +235,8 @@ def _record(name: str, members: tuple[Member, ...], numbered: str | None) -> str
 
 
 def _room(game: Game, room: RoomKind) -> str:
-    class_, shared = _room_class(room), _class(room.shared)
+    class_ = _room_class(room)
+    shared = _class(room.shared)
     names = {class_, *RESERVED}
     parts = [
         "public readonly Room Room;",
@@ -247,7 +249,8 @@ def _room(game: Game, room: RoomKind) -> str:
 
 
 def _world(game: Game, world: World) -> str:
-    class_, own = world.class_name, _class(world.own)
+    class_ = world.class_name
+    own = _class(world.own)
     names = {class_, "World", "Own", *RESERVED}
     state = _class(world.state) if world.state else ""
     parts = [
@@ -310,9 +313,12 @@ def _input(method: Method, target: str, names: set[str]) -> str:
 def _arguments(method: Method) -> tuple[str, str]:
     """Return a method's parameter list, and the expression for its message. Optional ones default to null."""
     names: set[str] = set()
-    parameters, required, optional = [], [], []
+    parameters = []
+    required = []
+    optional = []
     for argument in sorted(method.arguments, key=lambda argument: argument.is_optional):
-        type_, name = _argument(argument.type, argument.is_optional), _parameter(argument.name, names)
+        type_ = _argument(argument.type, argument.is_optional)
+        name = _parameter(argument.name, names)
         key = json.dumps(argument.name, ensure_ascii=False)
         if argument.is_optional:
             parameters.append(f"{type_} {name} = null")
@@ -344,7 +350,8 @@ def _argument(type_: Type, is_optional: bool) -> str:
 
 def _shape(type_: Type, level: int = 1) -> _Shape:
     """Return the C# type. `level` is the nesting depth, which keeps the lambdas' variables distinct."""
-    anything, variable = PRIMITIVE_TYPES["any"], f"one{level}"
+    anything = PRIMITIVE_TYPES["any"]
+    variable = f"one{level}"
     match type_:
         case Primitive(name):
             return PRIMITIVE_TYPES[name]

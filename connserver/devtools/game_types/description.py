@@ -137,7 +137,8 @@ class _Reader:
         return replace(self._describe(), enums=self._shapes.enums, numbered_results=self._numbered_results)
 
     def _describe(self) -> Game:
-        shapes, table = self._shapes, self._table
+        shapes = self._shapes
+        table = self._table
         shared = self._shared("User", table.kinds.by_name[table.kinds.user])
         rooms = tuple(self._room(room) for _, room in sorted(table.rooms.items()))
         time = shapes.add("Time", (Member("time", Primitive("number")),))
@@ -199,7 +200,8 @@ class _Reader:
         return self._shapes.add(class_name(kind.declared.name) + suffix, members).name
 
     def _room(self, room: Any) -> RoomKind:
-        declared, hints = room.declared, typing.get_type_hints(room.declared.cls)
+        declared = room.declared
+        hints = typing.get_type_hints(room.declared.cls)
         name = self._classes[declared.name]
         join = Method("room.join", (), False, ANY)
         if declared.cls.on_join is not RoomObject.on_join:
@@ -278,7 +280,8 @@ class _Reader:
 
     def _reply(self, method: str, returned: Any) -> Type:
         """Return the reply type for a return annotation. A `Reply[T]` has the fields of a returned `T`."""
-        origin, arguments = typing.get_origin(returned), typing.get_args(returned)
+        origin = typing.get_origin(returned)
+        arguments = typing.get_args(returned)
         if returned in (Reply, Result):
             return ANY
         if origin in (Reply, Result, typing.Union, UnionType):

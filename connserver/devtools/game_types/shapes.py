@@ -97,7 +97,8 @@ class Shapes:
 
 def unique_name(preferred: str, taken: Set[str]) -> str:
     """Return `preferred`, with a number appended if it is taken."""
-    name, number = preferred, 1
+    name = preferred
+    number = 1
     while name in taken:
         number += 1
         name = f"{preferred}{number}"

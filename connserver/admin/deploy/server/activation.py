@@ -80,7 +80,9 @@ def _install(game: GameDirectory, new: Commands) -> None:
 
 def _restore(game: GameDirectory, new: Commands) -> None:
     """Load the uploaded backup, if any, unless a deployment that failed afterwards has loaded it."""
-    config, backup, restored = load_cluster(game.path / SETTINGS), game.upload / BACKUP, game.home / RESTORED
+    config = load_cluster(game.path / SETTINGS)
+    backup = game.upload / BACKUP
+    restored = game.home / RESTORED
     if not is_placed(config.local.state_dir / config.cluster.name):
         restored.unlink(missing_ok=True)
     if not backup.exists():

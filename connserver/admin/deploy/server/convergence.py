@@ -68,7 +68,8 @@ def plugin_changes(
         obsolete = [group for group in attached if name not in wanted or not wanted[name].in_group(group)]
         changes.append(PendingChange("detach", name, game, obsolete))
     for name, plugin in wanted.items():
-        digest, needed = folder_digest(plugin.path), [*filter(plugin.in_group, groups)]
+        digest = folder_digest(plugin.path)
+        needed = [*filter(plugin.in_group, groups)]
         rows = {row.group: row for row in running if row.name == name}
         outdated = [group for group in needed if group in rows and rows[group].digest != digest]
         # Unlike a reload, a rollback works while workers crash.

@@ -29,10 +29,13 @@ class GameDirectory:
     """The game's directory `path` in `home`, and its next version in `staged`."""
 
     def __init__(self, upload: Path) -> None:
-        self.upload, self.home = upload, upload.parents[1]
-        self.path, self.staged = self.home / GAME, upload / GAME
+        self.upload = upload
+        self.home = upload.parents[1]
+        self.path = self.home / GAME
+        self.staged = upload / GAME
         self.manifest = msgspec.json.decode((upload / MANIFEST).read_bytes(), type=Manifest)
-        self._previous, self._switched = upload / "previous", upload / "switched"
+        self._previous = upload / "previous"
+        self._switched = upload / "switched"
         self.record = Record()
         with suppress(FileNotFoundError):
             self.record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
@@ -73,7 +76,8 @@ class GameDirectory:
 
     def switch(self) -> None:
         """Put the staged files in, and take the obsolete ones out. This can follow `restore`, or itself."""
-        new, secrets = self._staged_record(), self.manifest.secrets
+        new = self._staged_record()
+        secrets = self.manifest.secrets
         names = sorted({*self.record.files, *new.files} - {*secrets})
         # Recorded first, so that a deployment after a power failure knows which files are not the server's.
         self._write_record(replace(new, files=names, settings=[*self.record.settings, *new.settings]))
@@ -120,7 +124,8 @@ class GameDirectory:
                 self._remove_empty_directories(name)
         system.sync_disks()  # the content of a file must be on disk before its new name is
         for name in sorted(names, key=lambda name: name == SETTINGS):
-            current, link = self.path / name, self.upload / "link"
+            current = self.path / name
+            link = self.upload / "link"
             if not (current.exists() and current.samefile(source / name)):
                 link.unlink(missing_ok=True)
                 _link(source / name, link)

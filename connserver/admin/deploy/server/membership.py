@@ -36,7 +36,8 @@ ARCHIVE_TIMEOUT_S: Final = 300.0
 
 def with_cluster_nodes(game: GameDirectory) -> None:
     """In a cluster on several machines, give the staged cluster.toml what belongs to the cluster."""
-    deployed, staged = game.path / SETTINGS, game.staged / SETTINGS
+    deployed = game.path / SETTINGS
+    staged = game.staged / SETTINGS
     if game.manifest.drops_nodes:
         _rewrite(staged, with_one_node(decode_text(staged.read_bytes())))
     if not deployed.exists():
@@ -66,8 +67,10 @@ def join(game: GameDirectory, arguments: Sequence[str]) -> str:
     The machine gets the version that the cluster runs, with the cluster's secrets, not the staged one.
     """
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=JoinOrder)
-    file, progress = game.path / SETTINGS, IndentedProgress()
-    endpoint, token = Endpoint.parse(order.endpoint), Token.parse(order.token)
+    file = game.path / SETTINGS
+    progress = IndentedProgress()
+    endpoint = Endpoint.parse(order.endpoint)
+    token = Token.parse(order.token)
     game.make_room(order.record)
     if any(order.record.requirements.values()):
         install_former_libraries(game, order.record.requirements)

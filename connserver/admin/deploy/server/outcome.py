@@ -135,7 +135,9 @@ def _await_job(
     admin: Admin, role: str, problem_before: str, is_done: Callable[[], bool] = lambda: True
 ) -> str:
     """Wait until a job has succeeded or failed, and return its problem or ""."""
-    started, is_announced, result = time.monotonic(), False, ""
+    started = time.monotonic()
+    is_announced = False
+    result = ""
     for _ in attempts(admin.clock, WAIT_S, POLL_INTERVAL_S):
         rows = _local_jobs(admin)
         problem = _problems(rows).get(role, "")

@@ -73,7 +73,8 @@ def service_of(game: GameDirectory) -> ServiceUnit | None:
 
 def begin_update(game: GameDirectory, unit: ServiceUnit) -> Facts:
     """Check an update, and record what its steps need. That supersedes any other unfinished one."""
-    facts, old = find_facts(game, unit), Commands(unit.python, game.path)
+    facts = find_facts(game, unit)
+    old = Commands(unit.python, game.path)
     plugins = read_plugins(load_cluster(game.path / SETTINGS))[0] if facts.is_running else []
     before = Before(
         upload=game.upload.name,
@@ -207,7 +208,8 @@ class ThisMachine:
 
     def _ensure_service(self) -> None:
         """Start the service if it is down, and restart it if it needs another unit, as for a low port."""
-        commands, account = self._installed, self._unit.account
+        commands = self._installed
+        account = self._unit.account
         wanted = commands.output("service", "install", "--print", "--account", account)
         differing = {*wanted.splitlines()} ^ {*system_unit(self._config).read_text("utf-8").splitlines()}
         # `upgrade` adds --node to the command, which is no reason for a restart.

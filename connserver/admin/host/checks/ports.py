@@ -55,7 +55,8 @@ def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfi
     if problem := lost_address(config):
         raise ClusterError(problem)
     clusters = _clusters_by_port(Locations(config).cluster_dir.parent)
-    faults, remedies = [], []
+    faults = []
+    remedies = []
     for (process, endpoint, _), error in blocked:
         other = clusters.get(endpoint.port) if error.errno == EADDRINUSE else None
         cause = f"the cluster {other.name!r} uses it" if other else _describe(error)

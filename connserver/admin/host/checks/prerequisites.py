@@ -88,7 +88,8 @@ def certificate_problem(config: ClusterConfig) -> Finding:
         return Finding()
     from gateway.interface import Certificate
 
-    now, certificate = datetime.now(UTC), Certificate(config.gateway)
+    now = datetime.now(UTC)
+    certificate = Certificate(config.gateway)
     problem = certificate.problem(now)
     return Finding(note=problem) if certificate.is_valid(now) else Finding(problem)
 

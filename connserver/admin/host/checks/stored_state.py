@@ -59,7 +59,8 @@ def missing_nodes_problem(admin: Admin) -> Finding:
         status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
     except ClusterError:
         return Finding()  # the cluster does not run on this host
-    names, stale = nodes_in(shared_text(config)), ""
+    names = nodes_in(shared_text(config))
+    stale = ""
     with suppress(ClusterError):  # the node is restarting
         state = file_state(admin, admin.call(GetActiveSettings(), timeout_s=REPLY_TIMEOUT_S))
         names, stale = nodes_in(state.wanted), state.stale_note(config.file.name)
@@ -106,7 +107,8 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
     from connserver.storage.tables import own_tables
 
-    name, groups = config.cluster.name, config.cluster.partition_groups
+    name = config.cluster.name
+    groups = config.cluster.partition_groups
     try:
         with connect(dsn, "check", Bounds()) as connection, storage_errors(dsn):
             if not own_tables(connection):
@@ -126,7 +128,8 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
             f"{where} has game data with partition_groups = {stored['partition_groups']}; cluster.toml has "
             f"{groups}: restore the original number, which cannot change after the first start"
         )
-    placement, owner = _placement(config), stored.get("id")
+    placement = _placement(config)
+    owner = stored.get("id")
     if owner is None or (placement and placement.cluster_id == owner):
         return Finding()
     text = f"{where} has game data with a different cluster id ({owner})"
@@ -180,7 +183,8 @@ def _placement(config: ClusterConfig) -> Placement | None:
 
 def _other_name(config: ClusterConfig) -> str:
     """Return a note if this file had another cluster name at its last start; else ""."""
-    file, name = str(config.file.absolute()), config.cluster.name
+    file = str(config.file.absolute())
+    name = config.cluster.name
     for path in config.local.state_dir.glob(f"*/{LAST_FILE}"):
         try:
             if path.read_text("utf-8") == file:
