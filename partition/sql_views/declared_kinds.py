@@ -54,11 +54,14 @@ class DeclaredKinds:
         if plugin_sets != self._plugin_sets:
             code: dict[str, bytes] = {}
             loaded = []
-            for first in {each.plugins: first for first, each in plugin_sets.items()}.values():
+            # Most groups run the same plugins, and one of them stands for all.
+            group_by_plugins = {each.plugins: first for first, each in plugin_sets.items()}
+            for first in group_by_plugins.values():
                 slots = (object_id(first, CODE_LOCAL + slot) for slot in range(PLUGIN_CODE_SLOTS))
                 code |= code_in(_read(connection, CODE, slots))
                 loaded.append(self._loader.load(plugin_sets[first], code))
-            self._views, self._plugin_sets = views_of(loaded), plugin_sets
+            self._views = views_of(loaded)
+            self._plugin_sets = plugin_sets
             self._loader.drop_unused(code.keys())
         return self._views
 
@@ -77,6 +80,7 @@ def views_of(groups: list[LoadedPlugins]) -> list[View]:
     if user_kind != USER:
         del newest[USER]
     sensitive = {pair for group in groups for pair in group.table.kinds.sensitive_fields()}
+    # A renamed kind stays stored under its first name, but its view gets the current one.
     titles = {name: name for name in newest}
     for group in groups:
         titles |= {names[0]: title for title, names in group.table.renamed_kinds.former.items()}

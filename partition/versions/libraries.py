@@ -65,12 +65,14 @@ class LibraryVersions:
         providers = metadata.packages_distributions()
         pending = sorted(name for module in modules for name in providers.get(module, ()) if name)
         used: list[str] = []
-        for name in (re.sub(r"[-_.]+", "-", each).lower() for each in pending):
-            if name not in (*used, "connserver"):
-                with suppress(metadata.PackageNotFoundError):
-                    pending += _dependencies(metadata.requires(name) or ())
-                    self._libraries.setdefault(name, _installed(name))
-                    used.append(name)
+        for spelling in pending:  # it grows by the dependencies of each library
+            name = re.sub(r"[-_.]+", "-", spelling).lower()
+            if name in used or name == "connserver":
+                continue
+            with suppress(metadata.PackageNotFoundError):
+                pending += _dependencies(metadata.requires(name) or ())
+                self._libraries.setdefault(name, _installed(name))
+                used.append(name)
         self._used[digest] = used
 
     def describe(self, digest: str) -> dict[str, str]:
@@ -109,17 +111,11 @@ class LibraryVersions:
 
 
 def _imported_modules(folder: Path) -> set[str]:
-    statements = (
-        match
-        for file in folder.rglob("*.py")
-        if file.is_file()
-        for match in _IMPORT.findall(file.read_bytes())
-    )
-    names = {
-        name
-        for one, several in statements
-        for name in re.findall(r"(?:^|,) *(\w+)", (one or several).decode())
-    }
+    names: set[str] = set()
+    for file in filter(Path.is_file, folder.rglob("*.py")):
+        for after_from, after_import in _IMPORT.findall(file.read_bytes()):
+            modules = (after_from or after_import).decode()  # such as "os.path, numpy as np"
+            names.update(re.findall(r"(?:^|,) *(\w+)", modules))
     return names - sys.stdlib_module_names - {"connserver", "plugin"}
 
 

@@ -99,6 +99,18 @@ def time_limits_of(plugin_set: PluginSet, configured_ms: Mapping[str, int]) -> T
     return TimeLimits(limits, DEFAULT_HANDLER_TIMEOUT_MS / 1000)
 
 
+def _has_new_types(table: PluginTable) -> bool:
+    """Whether plugins have an annotation that releases before 0.6.0 could not load."""
+    if any(kind.codecs for kind in table.kinds.by_name.values()):
+        return True
+    for method in (*table.client_methods(), *table.declared_internals):
+        if is_server_code(method.function):
+            continue  # a built-in part is this release's code, whichever release stored the plugin
+        if method.signature.result or any(map(has_new_type, method.signature.parameters)):
+            return True
+    return False
+
+
 class PluginLoader:
     """Imports plugins, and caches the versions that are in use.
 
@@ -260,15 +272,12 @@ class PluginLoader:
 
     def _is_legacy(self, table: PluginTable) -> bool:
         """Whether a release before 0.6.0 stored a set that has neither `legacy` nor retentions."""
-        methods = *table.client_methods(), *table.declared_internals
-        signatures = [method.signature for method in methods if not is_server_code(method.function)]
-        if any(kind.codecs for kind in table.kinds.by_name.values()) or any(
-            each.result or any(map(has_new_type, each.parameters)) for each in signatures
-        ):
-            return False  # it could not have loaded these types
+        if _has_new_types(table):
+            return False
+        if retentions_of(table):
+            return True  # 0.6.0 would have stored them. This also works for a backup, which has no level.
         level = finished_feature_level(self._node_dirs) or KNOWN
-        # 0.6.0 would have stored the retentions. They also identify a backup, which has no feature level.
-        return level < FeatureLevel.RETRIES or bool(retentions_of(table))
+        return level < FeatureLevel.RETRIES
 
     def _migration_source(self, copy: StagedPlugin) -> Plugin:
         """Import a version for its migrations, which do not depend on the state of its globals."""

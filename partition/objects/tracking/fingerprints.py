@@ -7,7 +7,12 @@ Invariant: an item matches its fingerprint only if it has the same plain form as
 nothing else refers to a mutable part of it. A mismatch proves nothing; it only costs a conversion.
 
 As in `dataclasses`, the functions are generated, because a loop over members takes several times as long.
-The only text that goes into their source is the names of declared fields.
+The only text that goes into their source is the names of declared fields. For a dataclass `Item` with a
+`name: str` and a `count: int`, they contain roughly:
+
+    take:  (item.name, item.count)
+    test:  references <= owned and type(item) is Item
+           and item.name is fingerprint[0] and item.count is fingerprint[1]
 """
 
 from __future__ import annotations
@@ -130,7 +135,10 @@ class _Generator:
         return take, f"len({items}) == len({taken}) and (not {taken} or {test})"
 
     def _members(self, record: Record, value: str, taken: str) -> tuple[str, str]:
-        takes, tests = [], [] if record.members else [f"{taken} == ()"]
+        takes = []
+        tests = []
+        if not record.members:
+            tests.append(f"{taken} == ()")  # otherwise it would match UNKNOWN
         for position, member in enumerate(record.members):
             assert member.name.isidentifier()
             take, test = self.expressions(member.type, f"{value}.{member.name}", f"{taken}[{position}]")
@@ -155,8 +163,12 @@ def _slots(cls: Any) -> list[str]:
 
 
 def _flattened(is_owned: bool, value: Any) -> list[Any]:
-    """The fingerprint of a value of any type, such as a union of dataclasses. None is a prefix of another."""
-    cls, owned = type(value), OWNED
+    """The fingerprint of a value of any type, such as a union of dataclasses.
+
+    No such fingerprint is a prefix of another, so comparing two needs no test of their lengths.
+    """
+    cls = type(value)
+    owned = OWNED
     if cls in IMMUTABLE_TYPES or isinstance(value, Enum) or (cls is tuple and not value):
         return [value]
     flat: list[Any] = [_END, cls]
@@ -167,7 +179,8 @@ def _flattened(is_owned: bool, value: Any) -> list[Any]:
     elif isinstance(value, list | tuple | set | frozenset):
         children = value
     elif dataclasses.is_dataclass(cls):
-        children, owned = [getattr(value, name, UNKNOWN) for name in ("__dict__", *_slots(cls))], OWNED + 1
+        children = [getattr(value, name, UNKNOWN) for name in ("__dict__", *_slots(cls))]
+        owned = OWNED + 1  # this list refers to them too
     else:
         return [value]
     if not is_owned or getweakrefcount(value):

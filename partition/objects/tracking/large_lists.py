@@ -96,17 +96,24 @@ class LargeList:
         if not owns_field(attributes, before, name):
             attributes[name] = attributes[name].copy()
         blocks = self._current_blocks(attributes[name])
-        if blocks == self._blocks or (stored := _as_list(blocks)) == self.stored:
+        if blocks == self._blocks:
             return None
+        stored = _as_list(blocks)
+        if stored == self.stored:
+            return None  # some items were packed again, but are the same
         parts = tuple(self._changed_slices(blocks)) if self._field.shared else ()
         if len(parts) > MAX_SLICES:
             parts = (SharedPart(name, self.stored, stored, 0),)
         return Update((blocks, len(attributes[name])), None, stored, parts)
 
     def _current_blocks(self, value: list[Any]) -> list[_Block]:
+        """Return the blocks of a list: the former ones that are still in it, and new ones for the gaps."""
         blocks: list[_Block] = []
-        growth, (head, tail) = len(value) - self._length, self.intact
-        done = position = shift = 0
+        growth = len(value) - self._length
+        head, tail = self.intact
+        done = 0  # how many items of `value` are in `blocks`
+        position = 0  # where this block began in the former list
+        shift = 0  # how far the last block that was found has moved
         for block in self._blocks:
             if position + block.count <= head:
                 start = position
@@ -118,7 +125,8 @@ class LargeList:
                 if start > done:
                     self._renew(blocks, value, done, start)
                 blocks.append(block)
-                done, shift = start + block.count, start - position
+                done = start + block.count
+                shift = start - position
             position += block.count
         if done < len(value):
             self._renew(blocks, value, done, len(value))
@@ -159,8 +167,10 @@ class LargeList:
         """Check these items, replace them by copies, and append their blocks."""
         while blocks and blocks[-1].count + end - begin <= self._block_items:
             begin -= blocks.pop().count  # a growing list must not end in many small blocks
-        count = -(-(end - begin) // self._block_items)
-        for start, stop in pairwise(begin + (end - begin) * number // count for number in range(count + 1)):
+        length = end - begin
+        count = (length + self._block_items - 1) // self._block_items
+        even_bounds = (begin + length * number // count for number in range(count + 1))
+        for start, stop in pairwise(even_bounds):
             items = value[start:stop]
             items, exact = checked_copy(self._field.type, items, exact_or_none(items), is_transient=False)
             value[start:stop] = items
@@ -174,7 +184,8 @@ class LargeList:
 
     def _changed_slices(self, blocks: list[_Block]) -> Iterator[SharedPart]:
         """Yield each run of new blocks, with the former ones that it replaces."""
-        former, end = self._blocks, _Block(0, b"", b"", [], None)
+        former = self._blocks
+        end = _Block(0, b"", b"", [], None)  # it follows both lists, and so closes the last run
         numbers = {block: number for number, block in enumerate((*former, end))}
         run: list[_Block] = []
         expected = position = 0
@@ -184,11 +195,14 @@ class LargeList:
                 continue
             if run or number > expected:
                 yield SharedPart(self._field.name, _as_list(former[expected:number]), _as_list(run), position)
-                position, run = position + sum(each.count for each in run), []
-            expected, position = number + 1, position + block.count
+                position += sum(each.count for each in run)
+                run = []
+            expected = number + 1
+            position += block.count
 
     def commit(self, update: Update) -> bool:
-        (self._blocks, self._length), self.stored = update.state, update.stored
+        self._blocks, self._length = update.state
+        self.stored = update.stored
         self._block_items = _block_items(self._length, len(self.stored))
         return True
 
@@ -207,11 +221,11 @@ def _pack_grid(rows: list[Any]) -> bytes | None:
 
 
 def _block_items(length: int, size: int) -> int:
-    return (
-        min(max(1, length * BLOCK_BYTES // size, length // MAX_SMALL_BLOCKS), BLOCK_ITEMS)
-        if length
-        else BLOCK_ITEMS
-    )
+    """Return the number of items per block, for a list of this length and packed size."""
+    if not length:
+        return BLOCK_ITEMS
+    by_size = length * BLOCK_BYTES // size
+    return min(max(1, by_size, length // MAX_SMALL_BLOCKS), BLOCK_ITEMS)
 
 
 def _as_list(blocks: Sequence[_Block]) -> bytes:
