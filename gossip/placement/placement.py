@@ -171,16 +171,16 @@ def misfit(placement: Placement, cluster: str, nodes: Sequence[str], groups: int
     return ""
 
 
-class Verdict(Struct, frozen=True):
+class DigestComparison(Struct, frozen=True):
     """Whether this node may serve with its placement, and which nodes have a different one."""
 
     serves: bool
     differing: tuple[str, ...]
 
 
-def compare_digests(own: str, others: Mapping[str, str]) -> Verdict:
+def compare_digests(own: str, others: Mapping[str, str]) -> DigestComparison:
     """Compare placement digests: `own`, and those of other nodes ("" if they have none yet)."""
     counted = Counter([own, *filter(None, others.values())])
     ahead = max((count for digest, count in counted.items() if digest != own), default=0)
     differing = tuple(sorted(name for name, digest in others.items() if digest and digest != own))
-    return Verdict(counted[own] > ahead, differing)
+    return DigestComparison(counted[own] > ahead, differing)

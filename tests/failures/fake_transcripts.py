@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.failures.judge import Thresholds, Verdict, judge
+from tests.failures.judge import Judgement, Thresholds, judge
 from tests.failures.transcript import RECEIVED, SENT, Part, Transcript
 from tests.failures.wire import Fields, frame
 
@@ -44,7 +44,7 @@ class TranscriptBuilder:
     def event(self, at: float, client: int, message: Fields) -> None:
         self._add(at, client, RECEIVED, message)
 
-    def verdict(self, demand: Thresholds = LENIENT) -> Verdict:
+    def verdict(self, demand: Thresholds = LENIENT) -> Judgement:
         self.transcript.records.sort(key=lambda record: record.at)
         return judge(self.transcript, demand)
 
@@ -53,5 +53,5 @@ class TranscriptBuilder:
         self.transcript.add(at, client, 1, what, frame(encoding, message))
 
 
-def kinds(verdict: Verdict) -> set[str]:
+def kinds(verdict: Judgement) -> set[str]:
     return set(verdict.found)

@@ -40,7 +40,7 @@ class Thresholds:
 
 
 @dataclass
-class Verdict:
+class Judgement:
     """The result: counts of operations, and of the errors found by kind; `reasons` describes the first
     errors."""
 
@@ -71,16 +71,16 @@ class Verdict:
         if len(self.reasons) < SHOWN:
             self.reasons.append(f"{kind}: {reason}")
 
-    def add(self, other: Verdict) -> None:
+    def add(self, other: Judgement) -> None:
         """Add the errors of another verdict."""
         self.found += other.found
         self.reasons += other.reasons
 
 
-def judge(transcript: Transcript, demand: Thresholds | None = None) -> Verdict:
+def judge(transcript: Transcript, demand: Thresholds | None = None) -> Judgement:
     """Check a transcript against the limits of `demand`."""
     demand = demand or Thresholds()
-    verdict = Verdict()
+    verdict = Judgement()
     histories = read(transcript)
     clients = [history for history in histories if history.part.role != AUDITOR]
     auditors = [history for history in histories if history.part.role == AUDITOR]
@@ -97,7 +97,7 @@ def judge(transcript: Transcript, demand: Thresholds | None = None) -> Verdict:
     return verdict
 
 
-def _count(clients: list[History], verdict: Verdict) -> None:
+def _count(clients: list[History], verdict: Judgement) -> None:
     for history in clients:
         verdict.sessions_lost += len(history.expired)
         for asked in history.asked.values():
@@ -107,7 +107,7 @@ def _count(clients: list[History], verdict: Verdict) -> None:
             verdict.unknown += asked.unknown
 
 
-def _answers(history: History, verdict: Verdict) -> None:
+def _answers(history: History, verdict: Judgement) -> None:
     """Check that each attempt of a request has at most one reply, that all its replies are equal, and that no
     reply lacks a request.
     """
@@ -124,7 +124,7 @@ def _answers(history: History, verdict: Verdict) -> None:
         verdict.add_error("doubled", f"{name} received a reply without a request: {message}")
 
 
-def _strength(clients: list[History], demand: Thresholds, verdict: Verdict) -> None:
+def _strength(clients: list[History], demand: Thresholds, verdict: Judgement) -> None:
     """A trial with too few requests or replies proves nothing."""
     if verdict.acked < demand.min_acked:
         verdict.add_error("weak", f"{verdict.acked} operations acknowledged, {demand.min_acked} required")

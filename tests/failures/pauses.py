@@ -19,7 +19,7 @@ from tests.failures.faults import Fault, KillGossip, KillNode, KillWorker
 from tests.failures.faults_nodes import MoveGroups, SplitGroup
 from tests.failures.faults_planned import HandOver
 from tests.failures.faults_stops import PowerOff
-from tests.failures.judge import Thresholds, Verdict, judge
+from tests.failures.judge import Judgement, Thresholds, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, read
@@ -55,7 +55,7 @@ class Round:
     primary."""
 
     pauses_ms: list[float]
-    verdict: Verdict
+    verdict: Judgement
 
 
 @dataclass(frozen=True)

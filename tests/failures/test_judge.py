@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.failures.fake_transcripts import LENIENT, TranscriptBuilder, kinds
-from tests.failures.judge import Verdict
+from tests.failures.judge import Judgement
 from tests.failures.reading import read
 from tests.failures.transcript import Part, Transcript
 from tests.failures.wire import CLASSIC, JSON, MessageSplitter, fields, frame
@@ -374,7 +374,7 @@ SELLER, BUYER = (
 )
 
 
-def trade(gold: tuple[int, int], bags: tuple[list[str], list[str]], *, sold: bool = True) -> Verdict:
+def trade(gold: tuple[int, int], bags: tuple[list[str], list[str]], *, sold: bool = True) -> Judgement:
     """Bob buys Ann's first thing for a coin; then both show what they have."""
     fake = TranscriptBuilder(SELLER, BUYER, Part(2, "ann", AUDITOR, JSON), Part(3, "bob", AUDITOR, JSON))
     fake.done(1.0, 0, 1, "trade.offer", {"thing": "ann-0", "price": 1}, {})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.failures.fake_transcripts import TranscriptBuilder, kinds
-from tests.failures.judge import Verdict
+from tests.failures.judge import Judgement
 from tests.failures.transcript import Part
 from tests.failures.wire import CLASSIC, JSON
 from tests.failures.workloads import AUDITOR
@@ -42,7 +42,7 @@ def test_coin_verdicts(ann: str, bob: str, found: set[str]) -> None:
     assert kinds(fake.verdict()) == found
 
 
-def register(*, read: int, swapped: int, final: int) -> Verdict:
+def register(*, read: int, swapped: int, final: int) -> Judgement:
     """A write of 7, then a read, then a compare-and-set of 7 by 8, then one without a reply."""
     cell = {"cell": "ann.0"}
     fake = TranscriptBuilder(

@@ -14,7 +14,7 @@ from connserver.protocol.ids import format_oid, named_id
 from tests.failures import pauses
 from tests.failures.audit import audit
 from tests.failures.inventory import PENDING_S, still_pending
-from tests.failures.judge import Thresholds, Verdict, judge
+from tests.failures.judge import Judgement, Thresholds, judge
 from tests.failures.line import Line
 from tests.failures.load import Load
 from tests.failures.nodes import ROOT, World, until
@@ -36,7 +36,7 @@ class Round:
     """The result of some kills under one load."""
 
     kills: int
-    verdict: Verdict
+    verdict: Judgement
     transcript: Transcript
 
 
@@ -76,7 +76,7 @@ def _round(world: World, kills: int, first: int, kinds: Sequence[str], tag: str,
     assert until("a cluster in full", world.in_full, FULL_S), "the cluster did not come back in full"
     provide(world, traders)
     load = Load(world.gateways, traders, seed=first, period_s=period_s)
-    verdict = Verdict()
+    verdict = Judgement()
     load.start()
     try:
         assert until("sessions", load.ready, READY_S), "traders could not begin"

@@ -21,7 +21,7 @@ from tests.failures import workloads
 from tests.failures.audit import UNREAD, audit
 from tests.failures.faults import SERVED_S, Fault
 from tests.failures.inventory import PENDING_S, Objects, pending, still_pending
-from tests.failures.judge import Thresholds, Verdict, judge
+from tests.failures.judge import Judgement, Thresholds, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, notes, read
@@ -44,7 +44,7 @@ class Result:
 
     workload: str
     fault: str
-    verdict: Verdict
+    verdict: Judgement
     failovers: int = 0
     pauses_ms: list[float] = field(default_factory=list)
     ineffective: str = ""
@@ -113,7 +113,7 @@ def run_with_load(
 ) -> Result:
     """Run a trial with a given load. With `full`, inject the fault when all clients' windows are full."""
     random = Random(seed)
-    result = Result(workload, fault.label, Verdict())
+    result = Result(workload, fault.label, Judgement())
     try:
         fault.prepare(world)
         before, views = pending(world), world.views()

@@ -10,7 +10,7 @@ from connserver.cluster.messages import GroupPosition
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import first_view
 from gossip.placement.moves import next_move
-from gossip.placement.placement import Verdict, compare_digests, compute, from_rows, misfit
+from gossip.placement.placement import DigestComparison, compare_digests, compute, from_rows, misfit
 
 NAMES = ("n1", "n2", "n3")
 ID = "0123456789abcdef"
@@ -132,13 +132,15 @@ def test_a_cluster_toml_that_conflicts_with_the_placement_is_detected() -> None:
 @pytest.mark.parametrize(
     ("others", "expected"),
     [
-        ({}, Verdict(True, ())),
-        ({"n2": "", "n3": ""}, Verdict(True, ())),
-        ({"n2": "a", "n3": "b"}, Verdict(True, ("n3",))),
-        ({"n2": "b", "n3": "b"}, Verdict(False, ("n2", "n3"))),
-        ({"n2": "b"}, Verdict(False, ("n2",))),
-        ({"n2": "b", "n3": "c"}, Verdict(False, ("n2", "n3"))),
+        ({}, DigestComparison(True, ())),
+        ({"n2": "", "n3": ""}, DigestComparison(True, ())),
+        ({"n2": "a", "n3": "b"}, DigestComparison(True, ("n3",))),
+        ({"n2": "b", "n3": "b"}, DigestComparison(False, ("n2", "n3"))),
+        ({"n2": "b"}, DigestComparison(False, ("n2",))),
+        ({"n2": "b", "n3": "c"}, DigestComparison(False, ("n2", "n3"))),
     ],
 )
-def test_the_majority_serves_when_placements_differ(others: dict[str, str], expected: Verdict) -> None:
+def test_the_majority_serves_when_placements_differ(
+    others: dict[str, str], expected: DigestComparison
+) -> None:
     assert compare_digests("a", others) == expected
