@@ -18,6 +18,7 @@ from gossip.membership.pacing import pause_for
 from gossip.peers.admission import Peering
 from gossip.peers.handshake import address_of
 from gossip.routing.partial_outages import Links
+from gossip.settings.tracker import SettingsTracker
 
 
 class ClusterView:
@@ -40,6 +41,18 @@ class ClusterView:
         self._records = records
         self._peering = peering
         self._placement = placement
+
+    def follow_node_list(self, settings: SettingsTracker) -> None:
+        """Update `spreads` and `leaving` from the active settings, which may be newer than this process."""
+        if settings.has_more_nodes:
+            self.spreads = True
+        known = set(self.identity.names)
+        listed = set(settings.named) or known
+        if not listed <= known:
+            # A process that does not know a leaving node's successor yet would shrink groups to one replica.
+            return
+        # Until its restart it also knows the nodes that were dropped, which must not get groups back.
+        self.leaving = settings.leaving | (known - listed)
 
     def refusal(self) -> str:
         """Why this node serves nothing, or ""."""
@@ -65,7 +78,9 @@ class ClusterView:
     def planned_groups(self) -> Groups:
         """The partition groups after the next split, if any node knows of one."""
         records = self._records.peers.records.values()
-        known = [self.groups, *([self.planned] if self.planned else [])]
+        known = [self.groups]
+        if self.planned:
+            known.append(self.planned)
         known += map(Groups, {tuple(record.planned) for record in records if record.planned})
         return max(known, key=lambda groups: (len(groups), groups.firsts))
 
@@ -76,13 +91,16 @@ class ClusterView:
 
     def check_for_duplicate(self, now: float) -> bool:
         """Update `duplicate_address`, and return whether it has changed."""
-        detector, before = self._membership.duplicates, self.duplicate_address
+        detector = self._membership.duplicates
+        before = self.duplicate_address
         self.duplicate_address = address_of(detector.process) if detector.has_name(now) else ""
         return self.duplicate_address != before
 
     def cluster_state(self, processes: Iterable[ProcessRecord]) -> ClusterState:
         """The state of the cluster. `processes`: those of this host, as its supervisor reports them."""
-        own, membership, placement = self.identity, self._membership, self._placement.usable
+        own = self.identity
+        membership = self._membership
+        placement = self._placement.usable
         groups = self.groups
         if placement is not None:  # the placement may not include the latest split yet
             groups = Groups(groups.firsts[: len(placement.groups)])

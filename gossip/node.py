@@ -22,9 +22,7 @@ from connserver.cluster.admin_api.server import Handlers
 from connserver.cluster.admin_api.status import Notifiers, ReportNotifier
 from connserver.cluster.admin_api.topology import (
     FinishUpgrade,
-    PrepareGroup,
     ReplaceArchive,
-    SpreadGroups,
     UpgradeFinished,
 )
 from connserver.cluster.feature_levels import OLDEST
@@ -41,9 +39,6 @@ from connserver.cluster.messages import (
     Records,
     Settings,
 )
-from connserver.errors import TRY_AGAIN, ClusterError, Retryable
-from connserver.protocol.ids import Groups
-from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.incidents import IncidentHandler, no_incidents
 from gossip.admin.last_copies import unarchived_groups
@@ -63,6 +58,7 @@ from gossip.effects import (
     StoreLevel,
     StorePlacement,
 )
+from gossip.group_commands import GroupCommands
 from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.clocks import Clocks
 from gossip.membership.machine import Machine
@@ -129,14 +125,16 @@ class GossipNode:
             wall_ms=startup.wall_ms,
             now=now,
         )
+        group_commands = GroupCommands(
+            self._view, lambda: self.admin_answers.cluster, lambda: self._updates.changed(Urgency.AT_ONCE)
+        )
         self.admin_handlers = Handlers[[float]](
             *self.admin_answers.handlers(),
             *self.settings.handlers(lambda: self.admin_answers.cluster),
             *self._replica_commands.handlers(),
             ReadIncidents.handled_by(read_incidents),
             FinishUpgrade.handled_by(self._finish_upgrade),
-            SpreadGroups.handled_by(self._spread_groups),
-            PrepareGroup.handled_by(self._prepare_group),
+            *group_commands.handlers(),
             ReplaceArchive.handled_by(self._replace_archive),
             ReportNotifier.handled_by(self._report_notifier),
         )
@@ -166,7 +164,7 @@ class GossipNode:
         self.disk_problems: Sequence[LogProblem] = ()
         """The problems of the write-ahead log."""
         self._effects: list[NodeEffect] = []
-        self._updates = UpdateSchedule(startup.clock, pause_s)
+        self._updates: UpdateSchedule = UpdateSchedule(startup.clock, pause_s)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -174,7 +172,8 @@ class GossipNode:
         """Call this every `timing.heartbeat_s`."""
         self._apply_membership(self.membership.tick(now), now)
         is_changed = self.peering.tick(now)
-        if self._view.check_for_duplicate(now) or is_changed:
+        is_changed |= self._view.check_for_duplicate(now)
+        if is_changed:
             self._updates.changed(Urgency.AT_ONCE)
         if self._view.duplicate_address:
             self._request_introduction(self.identity.peers, now)  # so that they know of this process, too
@@ -237,6 +236,7 @@ class GossipNode:
         if is_accepted:
             self._receive_heartbeat(peer, message, now)
         elif differs:
+            # A refused member may still report another process that uses this node's name.
             for sighting in message.sightings:
                 if sighting.node == self.identity.node:
                     self.membership.duplicates.reported(sighting, now, accepted=False)
@@ -247,7 +247,7 @@ class GossipNode:
         match message:
             case GetIntroduction():
                 if message.cluster == self.identity.cluster:
-                    self._effects.append(SendPeer(peer, self._introduction()))
+                    self._effects.append(SendPeer(peer, self._publisher.introduction(self.peering.level)))
             case Introduction():
                 self._receive_introduction(peer, message, now)
             case GetSettings():
@@ -348,7 +348,8 @@ class GossipNode:
 
     def _finish_upgrade(self, request: FinishUpgrade, now: float) -> UpgradeFinished:
         """Let the cluster use the highest level that this process knows."""
-        before, level = self.peering.level, self.identity.level
+        before = self.peering.level
+        level = self.identity.level
         refuse_older(self.admin_answers.cluster, level)
         if level > before:
             self._activate_level(level)
@@ -358,24 +359,6 @@ class GossipNode:
     def _report_notifier(self, request: ReportNotifier, now: float) -> Notifiers:
         self._updates.changed(self.local_processes.reports.store_notifier(request.report, now))
         return Notifiers(self.admin_answers.cluster.notifiers())
-
-    def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
-        """From now on groups are spread evenly over the nodes."""
-        self._view.spreads = True
-        self._updates.changed(Urgency.AT_ONCE)
-        return Empty()
-
-    def _prepare_group(self, request: PrepareGroup, now: float) -> Empty:
-        """Let all nodes have logs and workers for a group that will come from a split."""
-        groups = Groups(tuple(request.firsts))
-        known, move = self._view.groups, self.admin_answers.cluster.move
-        if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
-            raise ClusterError(f"the groups are {known.firsts}, so {groups.firsts} cannot be the next ones")
-        if move is not None:  # the new group begins on the nodes of the one that is split
-            raise Retryable(f"group {move[0]} is moving to {' '.join(move[1])}; {TRY_AGAIN}")
-        self._view.planned = groups
-        self._updates.changed(Urgency.AT_ONCE)
-        return Empty()
 
     def _replace_archive(self, request: ReplaceArchive, now: float) -> Empty:
         self._archive.replace_with(request.dsn, self.admin_answers.cluster)
@@ -387,7 +370,8 @@ class GossipNode:
         state = StoreArchive(self._archive.current, self._archive.proposal)
         if state == self._stored_archive:
             return
-        if (new := state.replacement) != self._stored_archive.replacement:
+        new = state.replacement
+        if new != self._stored_archive.replacement:
             self._replica_commands.doubts_archive_until = -inf
             self._warn("archive.replaced", generation=new.generation, holder=new.node)
         self._stored_archive = state
@@ -451,38 +435,10 @@ class GossipNode:
         routes = self.admin_answers.routes.entries
         is_changed, effects = self.settings.update(cluster, routes, self.local_processes, now)
         self._effects += effects
-        self._view.spreads |= self.settings.tracker.has_more_nodes
-        leaving = self._view.leaving
-        # A process that does not know the successor of a leaving node yet would shrink groups to one replica.
-        known = {*self.identity.names}
-        if (named := {*self.settings.tracker.named} or known) <= known:
-            # Until its restart it also knows the nodes that were dropped, which must not get groups back.
-            self._view.leaving = self.settings.tracker.leaving | (known - named)
-        if is_changed or leaving != self._view.leaving:
+        leaving_before = self._view.leaving
+        self._view.follow_node_list(self.settings.tracker)
+        if is_changed or self._view.leaving != leaving_before:
             self._updates.changed(Urgency.AT_ONCE)
-
-    def _introduction(self) -> Introduction:
-        own, placement = self.identity, self.node_placement.placement
-        introduction = Introduction(
-            cluster=own.cluster,
-            node=own.node,
-            incarnation=self.membership.incarnation,
-            sections=dict(own.sections),
-            cluster_id="",
-            placement=[],
-        )
-        if placement is None:
-            return introduction
-        return replace(
-            introduction,
-            cluster_id=placement.cluster_id,
-            placement=placement.rows(),
-            since=list(placement.since),
-            digest=placement.digest,
-            even=placement.even,
-            divided=placement.divided,
-            level=self.peering.level,
-        )
 
     def _receive_introduction(self, peer: str, message: Introduction, now: float) -> None:
         self.peering.introduced(peer, message)
@@ -502,17 +458,20 @@ class GossipNode:
         self._effects += [SendPeer(peer, GetIntroduction(self.identity.cluster)) for peer in asked]
 
     def _reconnect(self, now: float) -> None:
-        cluster, known = self.admin_answers.cluster, self.settings.tracker.in_force
+        cluster = self.admin_answers.cluster
+        known = self.settings.tracker.in_force
         self._effects += self.peering.search.update(cluster, known, self.membership.receives_from(now), now)
 
     def _update_links(self, now: float) -> None:
         """Publish which nodes this one hears, and hand off the primaries that cannot do their work here."""
-        cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
+        cluster = self.admin_answers.cluster
+        routes = self.admin_answers.routes.entries
         is_changed = self._view.links.update(cluster, now)
         if is_changed or self.membership.receives_from(now) != self.records.own.record.receives_from:
             self._updates.changed(Urgency.AT_ONCE)
         moves = self._view.links.moves(cluster, routes, now) | self._impairments.moves(cluster, routes, now)
-        moves = moves or self._cold_start.moves(cluster, routes, now)
+        if not moves:
+            moves = self._cold_start.moves(cluster, routes, now)
         if self._impairments.checks.results != self.records.own.record.checks:
             self._updates.changed(Urgency.NUMBERS)
         for group, target in moves.items():
@@ -522,15 +481,16 @@ class GossipNode:
     def _decide_placement(self, now: float) -> None:
         decision = self.node_placement.decide()
         self._request_introduction(decision.ask, now)
-        if decision.placement is not None:
-            if decision.is_first and self.peering.common_level() > self.peering.level:
-                self._activate_level(self.peering.common_level())
-            if self.peering.level == OLDEST and self._is_new:
-                # It has started at this level without storing it. A placement alone would look like old data.
-                self._effects.append(StoreLevel(OLDEST))
-            self._effects.append(StorePlacement(decision.placement))
-            self._effects.append(LogNote("info", "placement.decided", {"digest": decision.placement.digest}))
-            self._updates.changed(Urgency.AT_ONCE)
+        if decision.placement is None:
+            return
+        if decision.is_first and self.peering.common_level() > self.peering.level:
+            self._activate_level(self.peering.common_level())
+        if self._is_new and self.peering.level == OLDEST:
+            # It has started at this level without storing it. A placement alone would look like old data.
+            self._effects.append(StoreLevel(OLDEST))
+        self._effects.append(StorePlacement(decision.placement))
+        self._effects.append(LogNote("info", "placement.decided", {"digest": decision.placement.digest}))
+        self._updates.changed(Urgency.AT_ONCE)
 
     # --- derived state --------------------------------------------------------------------------
 
@@ -556,14 +516,14 @@ class GossipNode:
         if urgency is None:
             return
         refusal = self._view.refusal()
-        is_state = urgency >= Urgency.STATE
-        if is_state:
+        has_new_state = urgency >= Urgency.STATE
+        if has_new_state:
             self._update_placement()
-        is_state |= self._update_alerts(now)
-        is_state |= self.admin_answers.follow_clock(now)
-        if is_state or urgency is Urgency.NUMBERS:
+        has_new_state |= self._update_alerts(now)
+        has_new_state |= self.admin_answers.follow_clock(now)
+        if has_new_state or urgency is Urgency.NUMBERS:
             self._update_record(refusal, now)
-        if is_state and not refusal:
+        if has_new_state and not refusal:
             self._place()
         self.local_processes.report_crashes(self.admin_answers.cluster.records.values(), now)
         self.admin_answers.update_alerts(now)
@@ -582,7 +542,8 @@ class GossipNode:
 
     def _update_placement(self) -> None:
         """Store the placement if a group has moved or groups must now be spread evenly."""
-        reports, even = self._view.positions(self.positions), self._view.wants_even
+        reports = self._view.positions(self.positions)
+        even = self._view.wants_even
         if self.node_placement.update(reports, self._view.planned_groups, even=even):
             assert self.node_placement.placement is not None
             self._effects.append(StorePlacement(self.node_placement.placement))
@@ -592,7 +553,8 @@ class GossipNode:
         place = place_of(self.admin_answers.cluster)
         if place != self._placed:
             self._placed = place
-            self._effects += [place] if place else []
+            if place is not None:
+                self._effects.append(place)
 
     def _update_alerts(self, now: float) -> bool:
         """Update the alerts that only this node can raise. Returns whether they have changed."""
@@ -645,7 +607,8 @@ class GossipNode:
         )
 
     def _send_heartbeat(self, now: float) -> None:
-        level, settings = self.peering.level, self.settings.tracker.in_force
+        level = self.peering.level
+        settings = self.settings.tracker.in_force
         relayed = relayed_nodes(self.membership, self.admin_answers.cluster, self._view.links.cut_off)
         self._effects.append(
             self._publisher.heartbeat(self._wall_ms(), self.clocks.read(), level, settings, relayed)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from connserver.cluster.messages import Heartbeat, Routes
+from connserver.cluster.messages import Heartbeat, Introduction, Routes
 from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.nodes import GOSSIP_TOPIC
 from connserver.cluster.states import LIVING, NodeStateName
@@ -42,7 +42,9 @@ class Publisher:
         self.leaving = False
         self.failure = ""
         """Why this process must exit, for the following heartbeats."""
-        self._identity, self._membership, self._placement = identity, membership, placement
+        self._identity = identity
+        self._membership = membership
+        self._placement = placement
         self._records = records
         self.pacing = HeartbeatPacing()
         self._sent_record = records.own.record
@@ -64,7 +66,9 @@ class Publisher:
     ) -> Publish:
         """The next heartbeat, with the system time `wall_ms` and the active feature level and settings."""
         membership = self._membership
-        before, self._sent_record = self._sent_record, self._records.own.record
+        record = self._records.own.record
+        carries_record = self.pacing.is_paced and record is not self._sent_record
+        self._sent_record = record
         heartbeat = Heartbeat(
             cluster=self._identity.cluster,
             node=self._identity.node,
@@ -85,9 +89,33 @@ class Publisher:
             suspicion_ms=self._identity.suspicion_ms,
             level=level,
             clock=clock,
-            record=self._sent_record if self.pacing.is_paced and self._sent_record is not before else None,
+            record=record if carries_record else None,
         )
         return Publish(GOSSIP_TOPIC, heartbeat)
+
+    def introduction(self, level: int) -> Introduction:
+        """The answer to a peer that lacks the placement, or has other settings. `level` is the active one."""
+        introduction = Introduction(
+            cluster=self._identity.cluster,
+            node=self._identity.node,
+            incarnation=self._membership.incarnation,
+            sections=dict(self._identity.sections),
+            cluster_id="",
+            placement=[],
+        )
+        placement = self._placement.placement
+        if placement is None:
+            return introduction
+        return replace(
+            introduction,
+            cluster_id=placement.cluster_id,
+            placement=placement.rows(),
+            since=list(placement.since),
+            digest=placement.digest,
+            even=placement.even,
+            divided=placement.divided,
+            level=level,
+        )
 
     def all_routes(self, routes: Routes, states: Mapping[str, NodeStateName], now: float) -> list[Publish]:
         """The whole table, if it is due.
@@ -96,12 +124,15 @@ class Publisher:
         `connserver.runtime.timers.until_next_multiple`), so that they wake its readers once. In a large one
         the live nodes take turns, so that the number of tables does not grow.
         """
-        period_s, offset_s = ROUTES_REPEAT_S, 0.0
+        period_s = ROUTES_REPEAT_S
+        offset_s = 0.0
         living = [name for name, state in states.items() if state in LIVING]
         if len(living) > SMALL_CLUSTER_NODES:
             period_s = len(living) * ROUTES_TURN_S
             offset_s = sum(name < self._identity.node for name in living) * ROUTES_TURN_S
-        if (self._routes_at - offset_s) // period_s == (now - offset_s) // period_s:
+        current_period = (now - offset_s) // period_s
+        last_sent_period = (self._routes_at - offset_s) // period_s
+        if current_period == last_sent_period:
             return []
         self._routes_at = now
         self._updates.all_sent(routes.entries, now)
