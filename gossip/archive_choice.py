@@ -60,6 +60,7 @@ class ArchiveChoice:
         self._started = started
         self._wall_ms = wall_ms
         self._silent_since = inf
+        """Since when the holder's database has not worked, or inf while it does."""
         self._progress: set[str] = set()
         """What the holder's storage process has reported while starting. New progress is not silence."""
         self._pid: int | None = None
@@ -72,9 +73,18 @@ class ArchiveChoice:
         """Switch to a replacement, unless this node knows a later one."""
         if new is None or not (new.dsn or new.node):
             return
-        # The DSNs decide between two commands that chose the same generation.
-        if (new.rank, new.dsn) > (self.current.rank, self.current.dsn or new.dsn):
-            self.current, self._silent_since, self._progress = new, inf, set()
+        if new.rank == self.current.rank:
+            # The DSNs decide between two commands that chose the same generation.
+            is_later = bool(self.current.dsn) and new.dsn > self.current.dsn
+        else:
+            is_later = new.rank > self.current.rank
+        if is_later:
+            self.current = new
+            self._end_silence()
+
+    def _end_silence(self) -> None:
+        self._silent_since = inf
+        self._progress = set()
 
     def update(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
         """Propose, accept or announce another holder."""
@@ -87,20 +97,29 @@ class ArchiveChoice:
             proposal = ArchiveReplacement(generation, node=cluster.node)
         if proposal.rank <= self.current.rank:
             return
-        if proposal.generation > FIRST_GENERATION and self._obstacle(cluster, routes):
+        gives_up_database = proposal.generation > FIRST_GENERATION
+        if gives_up_database and self._obstacle(cluster, routes):
             return
         self.proposal = proposal
         accepted = [name for name, each in cluster.archive_proposals.items() if each == proposal]
         if proposal.node == cluster.node and cluster.is_majority(accepted):
-            source = self.current.rank if cluster.reaches(cluster.node, self.current) else None
-            since = self._wall_ms() // 1000
-            former_holders = self._former_holders(cluster, since)
-            self.adopt(replace(proposal, since=since, source=source, former_holders=former_holders))
+            self._announce(proposal, cluster)
+
+    def _announce(self, proposal: ArchiveReplacement, cluster: ClusterState) -> None:
+        # In a planned move, the former database still answers and is copied. Otherwise the workers refill it.
+        can_copy = cluster.reaches(cluster.node, self.current)
+        source = self.current.rank if can_copy else None
+        since = self._wall_ms() // 1000
+        former_holders = self._former_holders(cluster, since)
+        self.adopt(replace(proposal, since=since, source=source, former_holders=former_holders))
 
     def alerts(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterator[Alert]:
         """Report a pending or recent failover, on the first live node."""
         current = self.current
-        if not self._fails_over or not current.node or next(iter(cluster.alive), "") != cluster.node:
+        if not self._fails_over or not current.node:
+            return
+        first_live_node = next(iter(cluster.alive), "")
+        if first_live_node != cluster.node:
             return
         if self._silent_since < inf:
             text = f"Another machine takes over {self._patience_s(cluster):g} seconds after the failure"
@@ -135,7 +154,7 @@ class ArchiveChoice:
         storage = cluster.process(holder, STORAGE) if holder in cluster.alive else None
         is_starting = storage is not None and storage.state == "starting" and not storage.reason_code
         if self._is_working(cluster):
-            self._silent_since, self._progress = inf, set()
+            self._end_silence()
         elif storage and is_starting and storage.reason not in self._progress:
             self._progress.add(storage.reason)
             # A restarted process begins with the error of the previous one, which can differ each time.
@@ -153,24 +172,39 @@ class ArchiveChoice:
 
     def _patience_s(self, cluster: ClusterState) -> float:
         holder = self.current.node
-        if holder not in cluster.states or (holder in cluster.leaving and cluster.states[holder] == "dead"):
+        state = cluster.states.get(holder)
+        is_leaving = holder in cluster.leaving
+        if state is None:
             return REMOVED_S
-        may_return = cluster.states.get(holder) == "stopped" and holder not in cluster.leaving
-        is_urgent = any(row.full for record in cluster.alive.values() for row in record.positions)
-        return STOPPED_S if may_return and self._started.has_history and not is_urgent else SILENCE_S
+        if is_leaving and state == "dead":
+            return REMOVED_S
+        may_be_rebooting = state == "stopped" and not is_leaving
+        if not may_be_rebooting or not self._started.has_history:
+            return SILENCE_S
+        # A full log refuses writes until a database takes its entries.
+        has_full_log = any(row.full for record in cluster.alive.values() for row in record.positions)
+        return SILENCE_S if has_full_log else STOPPED_S
 
     def _generation_to_propose(self, cluster: ClusterState, latest: ArchiveReplacement, now: float) -> int:
         """The generation with which this node should propose itself, or 0."""
         last = self._last_generation(cluster)
         if not last:
             return FIRST_GENERATION if _is_first_holder(cluster) else 0
-        if latest.rank > self.current.rank:
-            is_needed = cluster.states.get(latest.node) not in LIVING
-        elif self.current.node in cluster.leaving and cluster.reaches(cluster.node, self.current):
-            is_needed = True
-        else:
-            is_needed = now - self._silent_since >= self._patience_s(cluster)
-        return last + 1 if is_needed and _successor(cluster, self.current.node) == cluster.node else 0
+        if not self._needs_proposal(cluster, latest, now):
+            return 0
+        if _successor(cluster, self.current.node) != cluster.node:
+            return 0
+        return last + 1
+
+    def _needs_proposal(self, cluster: ClusterState, latest: ArchiveReplacement, now: float) -> bool:
+        is_pending = latest.rank > self.current.rank
+        if is_pending:
+            # If the proposed node has died before its announcement, only a later proposal can end the wait.
+            return cluster.states.get(latest.node) not in LIVING
+        is_planned_move = self.current.node in cluster.leaving and cluster.reaches(cluster.node, self.current)
+        if is_planned_move:
+            return True
+        return now - self._silent_since >= self._patience_s(cluster)
 
     def _obstacle(self, cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
         """Why the current database must not be given up, or ""."""
@@ -185,12 +219,19 @@ class ArchiveChoice:
 
 def _is_first_holder(cluster: ClusterState) -> bool:
     """A cluster that has grown, or was restored, keeps its database. A new one has it on the first node."""
-    rows = {name: cluster.process(name, STORAGE) for name in cluster.alive}
-    if all(
-        (row := rows.get(name)) and row.reason_code == DatabaseUnreachable.code for name in cluster.voters
-    ):
+    without_database = set()
+    with_database = []
+    for name in cluster.alive:
+        storage = cluster.process(name, STORAGE)
+        if storage is None:
+            continue
+        if storage.reason_code == DatabaseUnreachable.code:
+            without_database.add(name)
+        if storage.state == "ready":
+            with_database.append(name)
+    if without_database.issuperset(cluster.voters):
         return cluster.voters[0] == cluster.node
-    return next((name for name, row in rows.items() if row and row.state == "ready"), "") == cluster.node
+    return bool(with_database) and with_database[0] == cluster.node
 
 
 def _successor(cluster: ClusterState, holder: str) -> str:

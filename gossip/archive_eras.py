@@ -68,25 +68,36 @@ class EraUpdates:
         """
         due = []
         for row in rows:
-            first = SPLIT_ERA if 0 < split_base_op(row.group) <= row.base else FIRST_ERA
-            is_raised = row.era <= self._raised.get(row.group, first)
-            is_checked = now < self._check_at.get(row.group, inf) or row.commit == self._commits.get(
-                row.group
-            )
-            if row.status != NORMAL or (is_raised and is_checked):
+            if row.status != NORMAL or row.group in self._busy:
                 continue
-            if row.group not in self._busy and now >= self._retry_at.get(row.group, now):
-                self._busy[row.group], self._commits[row.group] = row.era, row.commit
-                self._retry_at.pop(row.group, None)
-                self._check_at.pop(row.group, None)
-                due.append((row.group, row.era))
+            if now < self._retry_at.get(row.group, now):
+                continue
+            if self._is_raised(row) and not self._needs_check(row, now):
+                continue
+            self._busy[row.group] = row.era
+            self._commits[row.group] = row.commit
+            self._retry_at.pop(row.group, None)
+            self._check_at.pop(row.group, None)
+            due.append((row.group, row.era))
         return due
+
+    def _is_raised(self, row: GroupPosition) -> bool:
+        """A group's initial era needs no raise."""
+        comes_from_split = 0 < split_base_op(row.group) <= row.base
+        initial_era = SPLIT_ERA if comes_from_split else FIRST_ERA
+        return row.era <= self._raised.get(row.group, initial_era)
+
+    def _needs_check(self, row: GroupPosition, now: float) -> bool:
+        """See CHECK_S."""
+        has_changed = row.commit != self._commits.get(row.group)
+        return has_changed and now >= self._check_at.get(row.group, inf)
 
     def raised(self, group: int, now: float) -> bool:
         """Record that the archive is in the requested era or a later one. Returns whether that is news."""
         era = self._busy.pop(group)
         is_new = era != self._raised.get(group)
-        self._raised[group], self._check_at[group] = era, now + CHECK_S
+        self._raised[group] = era
+        self._check_at[group] = now + CHECK_S
         self._failures.pop(group, None)
         return is_new
 
@@ -168,7 +179,8 @@ class ArchiveEras:
         known = self._states.setdefault(group, _ArchiveState(now - 2 * ARCHIVE_CACHE_S))
         if not known.is_reading and now - known.at > ARCHIVE_CACHE_S:
             known.is_reading = True
-            known.archived, known.error = None, ""
+            known.archived = None
+            known.error = ""
             self._run(lambda: archived_group(self._access(), group), self._read_done, group, 0)
         if known.is_reading:
             return Pending()
@@ -207,12 +219,20 @@ class ArchiveEras:
     ) -> ArchiveTaken | Pending | ArchiveFailed:
         """Run `ownership.take_over`. Returns `Pending` until it is done, and then its result, once."""
         request = owner, empty, back
-        if self._takeover is None or (self._takeover[0] != request and self._takeover[1].done()):
+        if self._takeover is not None:
+            started_for, work = self._takeover
+            if not work.done():
+                return Pending()
+            if started_for != request:
+                self._takeover = None  # an interrupted command has left its result behind
+        if self._takeover is None:
             work = self._thread.submit(lambda: take_over(self._access(), owner, empty, back=back))
             self._takeover = request, work
-        if self._takeover[0] != request or not self._takeover[1].done():
+        _, work = self._takeover
+        if not work.done():
             return Pending()
-        error, self._takeover = self._takeover[1].exception(), None
+        error = work.exception()
+        self._takeover = None
         self._states.clear()
         if error is None:
             log.warning("archive.taken_over", owner=owner, emptied=empty, back=back)

@@ -67,16 +67,16 @@ class StartupFailure:
     def receive(self, message: Any) -> None:
         """Process what another node publishes: it may know a higher incarnation of this node."""
         own = self._identity
-        if not isinstance(message, Heartbeat) or (message.cluster, message.digest) != (
-            own.cluster,
-            own.digest,
-        ):
+        if not isinstance(message, Heartbeat):
+            return
+        if message.cluster != own.cluster or message.digest != own.digest:
             return
         for sighting in message.sightings:
             known = sighting.incarnation, sighting.number
             is_later = sighting.node == own.node and known > (self._incarnation, self._number)
             if is_later and sighting.incarnation + 1 < INCARNATION_LIMIT:
-                self._incarnation, self._number = sighting.incarnation + 1, 0
+                self._incarnation = sighting.incarnation + 1
+                self._number = 0
                 self._store_incarnation(self._incarnation)
 
 

@@ -26,11 +26,16 @@ def depends_on_archive(group: GroupStatus, stopping: Collection[str]) -> bool:
 
     One surviving worker is not enough: a primary that loses its majority may have to exit.
     """
-    if not group.is_trimmed or group.checkpoints or {*stopping}.isdisjoint(group.replicas):
+    if not group.is_trimmed or group.checkpoints:
+        return False  # the nodes' disks can restore it
+    if {*stopping}.isdisjoint(group.replicas):
         return False
     ready = {member.node for member in group.members if member.ready}
-    is_loaded = bool(group.loaded or ready)  # 0.6.0 reports only `ready`
-    return is_loaded and 2 * len(ready.difference(stopping)) <= len(group.replicas)
+    # `down` also stops the clusters of 0.6.0, which report only `ready`.
+    if not group.loaded and not ready:
+        return False  # no worker has a copy that the stop could end
+    keeps_majority = 2 * len(ready.difference(stopping)) > len(group.replicas)
+    return not keeps_majority
 
 
 def reaches_log(archive: GroupArchive | Pending | ArchiveFailed, base: int) -> bool:
@@ -38,7 +43,9 @@ def reaches_log(archive: GroupArchive | Pending | ArchiveFailed, base: int) -> b
 
     A stop needs this proof, because a lost database is reported only after a timeout, and never while idle.
     """
-    return base <= (archive.op if isinstance(archive, GroupArchive) and not archive.is_foreign else 0)
+    if isinstance(archive, GroupArchive) and not archive.is_foreign:
+        return base <= archive.op
+    return base == 0  # a log that was never trimmed needs no archive
 
 
 def describe_risk(group: int) -> str:

@@ -84,11 +84,19 @@ class NodeSettings:
 
     def wanted_by(self, file: str) -> str:
         """Return the settings that the file asks for if it now has this content."""
-        return merge(self.base or ("" if self.is_edited else self.file), file, self.in_force.text)
+        return merge(self._merge_base, file, self.in_force.text)
+
+    @property
+    def _merge_base(self) -> str:
+        """The content of the file before its pending edits, or "" if that is unknown."""
+        if self.base:
+            return self.base
+        return "" if self.is_edited else self.file
 
     def adopt(self, newer: InForce) -> NodeSettings:
         """Return the state with newer active settings, which supersede any edit of the file."""
-        base = self.file if newer.text in (self.file, self.wanted) else self.base
+        includes_own_edits = newer.text in (self.file, self.wanted)
+        base = self.file if includes_own_edits else self.base
         return replace(self, in_force=newer, is_edited=False, is_failed=False, base=base)
 
     @property
@@ -98,11 +106,15 @@ class NodeSettings:
 
     def start(self, file: str) -> NodeSettings:
         """Return the state after the node starts with these contents of cluster.toml."""
-        is_edited = self.is_edited or (bool(self.file) and file != self.file)
-        has_edits = self.wanted_by(file) != self.in_force.text
-        is_known = self.file or file == self.in_force.text
-        base = file if is_known and not has_edits else self.base or ("" if self.is_edited else self.file)
-        return replace(self, file=file, is_edited=is_edited and has_edits, base=base)
+        is_first_start = not self.file
+        asks_for_change = self.wanted_by(file) != self.in_force.text
+        if asks_for_change:
+            has_changed = not is_first_start and file != self.file
+            return replace(self, file=file, is_edited=self.is_edited or has_changed, base=self._merge_base)
+        if is_first_start and file != self.in_force.text:
+            return replace(self, file=file, is_edited=False, base=self._merge_base)
+        # All that the file asks for is active, so later edits are measured from this content.
+        return replace(self, file=file, is_edited=False, base=file)
 
 
 def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> dict[str, NodeSettings]:
@@ -137,7 +149,10 @@ def active_config(config: ClusterConfig) -> ClusterConfig:
     folder = config.local.state_dir / config.cluster.name
     known = (stored_settings(folder / node.name).in_force for node in config.host_nodes)
     text = max(known, key=lambda settings: settings.rank).text
-    return with_shared(config, text) if text and not config.local.open_login else config
+    is_dev = config.local.open_login
+    if is_dev or not text:
+        return config
+    return with_shared(config, text)
 
 
 def store_settings(folder: Path, settings: NodeSettings) -> None:

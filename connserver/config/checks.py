@@ -159,7 +159,10 @@ def _check_host_endpoint(config: ClusterConfig, section: str, listen: str, what:
         return
     own = Endpoint.parse(listen)
     for node in config.nodes:
-        for gateway in node.gateways if config.local.node in (None, node.name) else ():
+        is_on_this_host = config.local.node in (None, node.name)
+        if not is_on_this_host:
+            continue
+        for gateway in node.gateways:
             same_host = own.host == gateway.host or is_wildcard(own.host) or is_wildcard(gateway.host)
             if own.port == gateway.port and same_host:
                 yield Problem(
@@ -167,8 +170,8 @@ def _check_host_endpoint(config: ClusterConfig, section: str, listen: str, what:
                     f"the address for {what}, {own}, is already used by a gateway of node {node.name}; "
                     "choose another port",
                 )
-        if is_one_machine(config.nodes) or config.local.node not in (None, node.name):
-            continue
+        if is_one_machine(config.nodes):
+            continue  # its processes use Unix sockets
         if own.port in node_ports(config, node.name) and (own.host == node.host or is_wildcard(own.host)):
             yield Problem(
                 (section, "listen"),
@@ -400,7 +403,8 @@ def _check_plugin_groups(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _check_dsn(config: ClusterConfig) -> Iterator[Problem]:
-    dsn, from_file = config.storage.dsn, config.storage.dsn_file is not None
+    dsn = config.storage.dsn
+    from_file = config.storage.dsn_file is not None
     if has_password(dsn) and not from_file:
         yield Problem(
             ("storage", "dsn"),

@@ -13,7 +13,9 @@ from connserver.config.merge import TABLE_KEYS, Table
 
 def with_settings(text: str, written: str, wanted: str) -> str:
     """Edit a cluster.toml whose shared settings are `written`, so that they are `wanted` (see `shared`)."""
-    document, old, new = tomlkit.parse(text), json.loads(written), json.loads(wanted)
+    document = tomlkit.parse(text)
+    old = json.loads(written)
+    new = json.loads(wanted)
     for name in {**old, **new}:
         if old.get(name) == new.get(name):
             continue
@@ -34,13 +36,16 @@ def with_values(text: str, section: str, values: Table) -> str:
 
 
 def _update_list(document: tomlkit.TOMLDocument, name: str, old: list[Table], new: list[Table]) -> None:
-    key, tables = TABLE_KEYS[name], document.get(name)
+    key = TABLE_KEYS[name]
+    tables = document.get(name)
     kept = [table[key] for table in old if any(table[key] == other[key] for other in new)]
     if not isinstance(tables, AoT) or kept != [table[key] for table in new[: len(kept)]]:
         # The tables are inline, implied by defaults, or in another order.
         document.pop(name, None)
         document[name] = tomlkit.aot()
-        tables, old, kept = document.get(name), [], []
+        tables = document.get(name)
+        old = []
+        kept = []
         assert isinstance(tables, AoT)
     for index in reversed(range(len(old))):
         if old[index][key] in kept:

@@ -135,8 +135,10 @@ def load_for_other_host(path: Path) -> ClusterConfig:
 
     Only single keys are checked. The host that runs the file checks their combinations.
     """
-    faults, file = Faults(), path.absolute()
-    config, document = ClusterConfig(file=file), _read_document(path, faults)
+    faults = Faults()
+    file = path.absolute()
+    config = ClusterConfig(file=file)
+    document = _read_document(path, faults)
     if document is not None and document.values is not None:
         reader = Reader(file.parent, whole=document.whole)
         config = replace(config, **reader.document(document.values))
@@ -319,7 +321,8 @@ def _cluster_secret_file(config: ClusterConfig, secrets: SecretFiles, state_dir:
         return None
     file = _default_secret_file(config.file, state_dir / config.cluster.name)
     # os.path: False without permission; reading cluster.toml then fails
-    return secrets.cluster_secret_file or (file if os.path.exists(file) else None)  # noqa: PTH110
+    default = file if os.path.exists(file) else None  # noqa: PTH110
+    return secrets.cluster_secret_file or default
 
 
 def _check_node(config: ClusterConfig, sources: list[Source], faults: Faults, document: Document) -> None:

@@ -37,20 +37,24 @@ def merge(base: str, edited: str, active: str) -> str:
 
 def _merge_tables(base: Table, edited: Table, active: Table) -> Table:
     """A key that is missing has its default value."""
-    values = {
-        key: (active if edited.get(key) == base.get(key) else edited).get(key)
-        for key in (*base, *edited, *active)
-    }
-    return {key: value for key, value in values.items() if value is not None}
+    merged = {}
+    for key in (*base, *edited, *active):
+        is_edited = edited.get(key) != base.get(key)
+        value = edited.get(key) if is_edited else active.get(key)
+        if value is not None:
+            merged[key] = value
+    return merged
 
 
 def _merge_lists(
     base: Mapping[str, Table], edited: Mapping[str, Table], active: Mapping[str, Table]
 ) -> list[Table]:
     """A table that either side has removed stays removed."""
-    order = active if [*base] == [*edited] else {**edited, **active}
+    is_list_edited = list(base) != list(edited)
+    order = {**edited, **active} if is_list_edited else active
+    removed = {name for name in base if name not in edited or name not in active}
     return [
         _merge_tables(base.get(name, {}), edited.get(name, {}), active.get(name, {}))
         for name in order
-        if name not in base or (name in edited and name in active)
+        if name not in removed
     ]

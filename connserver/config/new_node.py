@@ -19,18 +19,18 @@ def new_node(config: ClusterConfig, name: str, host: str, port: int | None, grou
     neighbours = [node for node in config.nodes if node.host == host]
     taken = {port for node in neighbours for port in node_ports(config, node.name, groups)}
     taken |= {gateway.port for node in neighbours for gateway in node.gateways}
-    default = NodeConfig(name=name).gossip_port
     gateways = []
     for gateway in first.gateways:
         # A gateway accepts plaintext, so one that is private on the first machine must be so on all.
         is_private = gateway.loopback and not is_loopback(host)
-        near = gateway.host if is_private or is_wildcard(gateway.host) else host
-        free = next(number for number in count(gateway.port) if number not in taken)
-        gateways.append(Endpoint(near, free))
-        taken.add(free)
+        keeps_address = is_private or is_wildcard(gateway.host)
+        free_port = next(number for number in count(gateway.port) if number not in taken)
+        gateways.append(Endpoint(gateway.host if keeps_address else host, free_port))
+        taken.add(free_port)
+    default_port = max(taken, default=0) + 1 if neighbours else NodeConfig(name=name).gossip_port
     return NodeConfig(
         name=name,
         host=host,
-        gossip_port=port or (max(taken, default=0) + 1 if neighbours else default),
+        gossip_port=port or default_port,
         gateways=tuple(gateways),
     )

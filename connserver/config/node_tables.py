@@ -19,7 +19,8 @@ def with_node(text: str, node: NodeConfig) -> str:
     """Append a table for this node after the existing ones."""
     names = names_of(text)
     if not names:  # the default node must be written out before another is added
-        text, names = _insert(text, len(text.splitlines()), _format_table(ONE_NODE[0])), [ONE_NODE[0].name]
+        text = _insert(text, len(text.splitlines()), _format_table(ONE_NODE[0]))
+        names = [ONE_NODE[0].name]
     _, end = _table_lines(text, len(names) - 1)
     return _verify(_insert(text, end, _format_table(node)), [*names, node.name])
 

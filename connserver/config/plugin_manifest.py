@@ -20,7 +20,9 @@ from connserver.util.text_file import decode_text
 
 MANIFEST = "plugin.toml"
 KEYS = frozenset({"name", "version", "language", "entry", "needs", "description", "edition"})
-PYTHON, NATIVE, CLASSIC = "python", "c++", "classic"
+PYTHON = "python"
+NATIVE = "c++"
+CLASSIC = "classic"
 
 VERSION_CHARS = 64
 

@@ -67,7 +67,8 @@ class Reader:
         self._report_unknown(values, sections, (), "section")
         out: dict[str, Any] = {}
         for name in sections.keys() & values.keys():
-            hint, value = sections[name], values[name]
+            hint = sections[name]
+            value = values[name]
             if get_origin(hint) is tuple:
                 out[name] = self._tables(get_args(hint)[0], value, name)
             elif isinstance(value, dict):
@@ -205,13 +206,11 @@ def nearest(word: str, known: list[str], cutoff: float = 0.6) -> list[str]:
 
 def shown(value: Any) -> str:
     """Format a value as TOML, shortened for a message."""
-    text = (
-        str(value).lower()
-        if isinstance(value, bool)
-        else f'"{value}"'
-        if isinstance(value, str)
-        else str(value)
-    )
+    text = str(value)
+    if isinstance(value, bool):
+        text = text.lower()
+    elif isinstance(value, str):
+        text = f'"{value}"'
     text = "".join(char if char.isprintable() else "?" for char in text)
     return text if len(text) <= MAX_VALUE_CHARS else text[: MAX_VALUE_CHARS - 1] + "…"
 

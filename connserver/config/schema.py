@@ -83,11 +83,16 @@ def _is_jwks(text: str) -> bool:
 
     try:
         address = urlsplit(text)
-        host, _ = address.hostname or "", address.port
+        _ = address.port  # raises ValueError if it is invalid
     except ValueError:
         return False
-    is_safe = address.scheme == "https" or (address.scheme == "http" and is_loopback(host))
-    return is_safe and is_host(host) and address.username is None and re.fullmatch("[!-~]+", text) is not None
+    host = address.hostname or ""
+    is_visible_ascii = re.fullmatch("[!-~]+", text) is not None
+    if not is_visible_ascii or not is_host(host) or address.username is not None:
+        return False
+    if address.scheme == "http":
+        return is_loopback(host)
+    return address.scheme == "https"
 
 
 JWKS: Final = Form(_is_jwks, "an https address (http only on this machine) or a file")

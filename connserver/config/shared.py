@@ -52,9 +52,11 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     if reader.problems:
         raise ValueError("; ".join(problem.message for problem in reader.problems))
     default = ClusterConfig()
-    merged, replaced = config, []
+    merged = config
+    replaced = []
     for name, section in _sections():
-        new, own = read.get(name, getattr(default, name)), getattr(config, name)
+        new = read.get(name, getattr(default, name))
+        own = getattr(config, name)
         if not isinstance(new, tuple):
             host_keys = [item.name for item in fields(own) if not _is_shared(section, item)]
             new = replace(new, **{key: getattr(own, key) for key in host_keys})

@@ -62,7 +62,8 @@ class Account(Struct, frozen=True):
 
 def current_account() -> Account:
     """Return this process's account, even if it is root, which only the server itself refuses."""
-    uid, gid = system.user_id(), system.group_id()
+    uid = system.user_id()
+    gid = system.group_id()
     entry = system.find_account(uid)
     return Account(entry.name if entry else f"uid {uid}", uid, gid, foreign=False, nameless=entry is None)
 

@@ -230,8 +230,10 @@ def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
         clusters = [row for table in _tables(path, programs, "cluster", namespace) for row in table.values()]
         try:
             (version,), (cluster,) = rows, clusters
-            schema, layout = str(version["version_num"]), int(cluster["format"] or 0)
-            name, groups = str(cluster["name"]), int(cluster["partition_groups"] or 0)
+            schema = str(version["version_num"])
+            layout = int(cluster["format"] or 0)
+            name = str(cluster["name"])
+            groups = int(cluster["partition_groups"] or 0)
         except (KeyError, ValueError):
             continue
         yield BackupFile(path, programs, namespace, name, groups, schema, layout)
@@ -246,7 +248,8 @@ def _batches(rows: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
         size += len(row)
         if size >= BATCH_BYTES:
             yield b"".join(batch), len(batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield b"".join(batch), len(batch)
 

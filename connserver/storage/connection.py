@@ -191,11 +191,14 @@ def _resolve_hosts(options: Mapping[str, object]) -> dict[str, str]:
     names = [host for host in hosts if host and not host.startswith(("/", "@"))]
     if options.get("hostaddr") or not names or len(ports) not in (1, len(hosts)):
         return {}
-    rows = [
-        (host, address, port)
-        for host, port in zip(hosts, ports * (len(hosts) // len(ports)), strict=True)
-        for address in (RESOLVER.find(host) if host in names else ("",))
-    ]
+    if len(ports) == 1:
+        ports *= len(hosts)  # a single port applies to all hosts
+    rows: list[tuple[str, str, str]] = []
+    for host, port in zip(hosts, ports, strict=True):
+        if host in names:
+            rows += [(host, address, port) for address in RESOLVER.find(host)]
+        else:
+            rows.append((host, "", port))  # a Unix socket has no address
     if not rows:
         raise OSError(f"{' and '.join(names)} cannot be resolved; {UNKNOWN_HOST}")
     host, address, port = (",".join(column) for column in zip(*rows, strict=True))
@@ -221,7 +224,9 @@ def describe_dsn(dsn: str) -> str:
     host = str(parts.get("host") or parts.get("hostaddr") or "local socket")
     port = str(parts.get("port") or 5432)
     # If a password contains one of :/@, a part of it is parsed as host or port and would be shown.
-    if ("@" in host and not PurePath(host).is_absolute()) or not port.replace(",", "").isdigit():
+    is_valid_host = "@" not in host or PurePath(host).is_absolute()
+    is_valid_port = port.replace(",", "").isdigit()
+    if not is_valid_host or not is_valid_port:
         raise StorageError(
             "[storage] dsn is not a valid PostgreSQL connection string; write "
             "postgresql://user@host:port/database (in a password, write :/@% as %3A %2F %40 %25) or "

@@ -84,7 +84,8 @@ def group_sizes(connection: BoundedConnection, groups: Sequence[int] | None = No
     for group, first, last in connection.execute(
         READ_GROUPS, (groups is None, list(groups or ()))
     ).fetchall():
-        totals, partitions = [0, 0, 0], 0
+        totals = [0, 0, 0]
+        partitions = 0
         for (low, high), (statement, measured) in product(bigint_ranges(first, last), measures):
             arguments = {"low": low, "high": high, "percent": 100 * share}
             arguments |= {"small": PACKED_ROW_BYTES, "crowded": CROWDED_OBJECTS * measured}

@@ -349,12 +349,15 @@ class EmbeddedPostgres:
         self._stage = Stage.INITDB
 
     def _finish_initdb(self, status: int) -> None:
-        unfinished, self._unfinished, self._process = self._unfinished, None, None
+        unfinished = self._unfinished
+        self._unfinished = None
+        self._process = None
         assert unfinished is not None
         if status != 0:
             lines = self._log_tail()
             shutil.rmtree(unfinished, ignore_errors=True)
-            self.exit_status, self._stage = status, Stage.STOPPED
+            self.exit_status = status
+            self._stage = Stage.STOPPED
             raise StorageError(f"{self.state}: initdb failed with status {status}:\n{lines}")
         if not system.HAS_UNIX_SOCKETS:
             system.replace(self.sockets / loopback.PASSWORD_FILE, unfinished / loopback.PASSWORD_FILE)
@@ -398,7 +401,8 @@ class EmbeddedPostgres:
         if setpriv is not None:
             become = [f"--reuid={self._account.uid}", f"--regid={self._account.gid}", "--clear-groups"]
             prefix = [setpriv, f"--pdeathsig={death_signal}", *(become if drop else []), "--"]
-            command, drop = prefix + command, {}
+            command = prefix + command
+            drop = {}
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | system.NO_FOLLOW
         output = system.open_descriptor(self._output_file(), flags, 0o600)
         try:

@@ -22,9 +22,13 @@ from connserver.util.files import open_appending, open_file
 
 MARKER: Final = "history-discarded"
 DATABASE: Final = f"pg{MAJOR}/base/5"
-PG_CLASS, PUBLIC_SCHEMA, TOAST_SCHEMA = "1259", 2200, 99
+PG_CLASS = "1259"
+PUBLIC_SCHEMA = 2200
+TOAST_SCHEMA = 99
 """PostgreSQL fixes these ids, and the 5 of the database `postgres`."""
-PAGE_BYTES, PAGE_HEADER_BYTES, NORMAL_ITEM = 8192, 24, 1
+PAGE_BYTES = 8192
+PAGE_HEADER_BYTES = 24
+NORMAL_ITEM = 1
 PAGE_HEADER: Final = struct.Struct("=12xH")
 """`pd_lower`, the end of the line pointers; see "Database Page Layout" in PostgreSQL's manual."""
 ROW_HEADER: Final = struct.Struct("=22xB")

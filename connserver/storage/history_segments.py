@@ -130,7 +130,8 @@ def _take_step(connection: BoundedConnection, budget: float, days: int, room: fl
     with connection.transaction():
         connection.execute("SELECT pg_advisory_xact_lock(%s)", (TRIM_LOCK,))
         segments = read_segments(connection)
-        excess, newest = sum(each.size for each in segments) - budget, segments[-1]
+        excess = sum(each.size for each in segments) - budget
+        newest = segments[-1]
         oldest = next((each for each in segments if each.age_days is not None), newest)
         if empty := next((each for each in segments if _is_obsolete(each, newest)), None):
             lock_segments(connection)

@@ -211,13 +211,14 @@ def _watch_owner(
 
     Also takes the exclusive lock, which keeps the owner out for the rest of this session.
     """
-    has_lock = not owner or connection.execute(
-        "SELECT pg_try_advisory_lock(%s)", (_lock_key(owner),)
-    ).fetchone() == (True,)
+    holds_session = False
+    if owner:  # an unclaimed archive has no lock
+        locked = connection.execute("SELECT pg_try_advisory_lock(%s)", (_lock_key(owner),)).fetchone()
+        holds_session = locked != (True,)
     deadline = time.monotonic() + watch_s
     while True:
         addresses = _other_archivers(connection, own)
-        if addresses or not has_lock:
+        if addresses or holds_session:
             return addresses
         if time.monotonic() >= deadline:
             return None
@@ -241,10 +242,11 @@ def _clear_group(connection: BoundedConnection, group: int) -> None:
         "WHERE group_id = %s RETURNING first_partition, last_partition",
         (group,),
     ).fetchone()
-    for low, high in bigint_ranges(*row) if row else ():
-        connection.execute("DELETE FROM objects WHERE oid BETWEEN %s AND %s", (low, high))
-        connection.execute("DELETE FROM newer WHERE oid BETWEEN %s AND %s", (low, high))
-        connection.execute("DELETE FROM history WHERE oid BETWEEN %s AND %s", (low, high))
+    if row is not None:
+        for low, high in bigint_ranges(*row):
+            connection.execute("DELETE FROM objects WHERE oid BETWEEN %s AND %s", (low, high))
+            connection.execute("DELETE FROM newer WHERE oid BETWEEN %s AND %s", (low, high))
+            connection.execute("DELETE FROM history WHERE oid BETWEEN %s AND %s", (low, high))
     connection.execute("DELETE FROM history_groups WHERE group_id = %s", (group,))
     # There is no consistent snapshot until all groups have been archived again.
     connection.execute("UPDATE cluster SET complete = 0")

@@ -14,7 +14,8 @@ class ControlFile:
 
     def has_changed(self) -> bool:
         """Whether the file was replaced or removed since the last call."""
-        stamp, before = self._read_stamp(), self._stamp
+        stamp = self._read_stamp()
+        before = self._stamp
         self._stamp = stamp
         return stamp != before
 

@@ -49,6 +49,12 @@ class Trends(msgspec.Struct):
     trimmed_before: float = 0.0
     """The Unix time at which the history began after it last lost rows."""
     trimmed_to: float = 0.0
+    """The budget at that trim, in bytes."""
+
+    def has_unresolved_gap(self, days: int, budget: float, now: float) -> bool:
+        """Whether trimmed rows would still be within the retention, and the budget has not been raised."""
+        is_within_retention = now - self.trimmed_before < days * DAY_S
+        return is_within_retention and budget < RAISED_BUDGET * self.trimmed_to
 
 
 class DiskWatch:
@@ -69,18 +75,17 @@ class DiskWatch:
 
     def check(self, now: float) -> HostUsage | None:
         """Trim the history if necessary, and return a report if one is due. Blocks, and may raise OSError."""
-        before, self._wal_bytes = self._wal_bytes, sum(sum(file_sizes(node / "log")) for node in self._nodes)
+        before = self._wal_bytes
+        self._wal_bytes = sum(sum(file_sizes(node / "log")) for node in self._nodes)
         # A host whose nodes write nothing may have outdated settings, and must not wake an idle server.
         is_active = before not in (None, self._wal_bytes)
-        is_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S
+        is_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S  # also if the clock was set back
         is_changing = self._database is None or self._database.is_history_awaited
         if not (is_active or is_due or is_changing):
             return None
-        self._config, known = active_config(self._config), self._database
-        storage = self._config.storage
-        is_wanted = is_due or storage.history_days or known is None
-        is_responsible = self.is_local or external_dsn(self._config)  # only the holder knows its disk
-        if self.dsn and is_responsible and is_wanted and (is_active or self.is_local or not storage.idle_s):
+        self._config = active_config(self._config)
+        known = self._database
+        if self._should_query(is_active=is_active, is_due=is_due):
             try:
                 self._check_database(now, may_trim=is_active or self.is_local)
             except StorageError as error:  # other alerts report an outage
@@ -93,17 +98,33 @@ class DiskWatch:
             replace_file(self._locations.cluster_dir / FILE, text, sync=False)
         return usage
 
+    def _should_query(self, *, is_active: bool, is_due: bool) -> bool:
+        if not self.dsn:
+            return False
+        storage = self._config.storage
+        if not self.is_local:
+            if not external_dsn(self._config):
+                return False  # another machine has the embedded database, and only that one knows its disk
+            if storage.idle_s and not is_active:
+                return False  # a query would wake the server
+        if storage.history_days:
+            return True  # the history can outgrow its budget between two reports
+        return is_due or self._database is None
+
     def _check_database(self, now: float, *, may_trim: bool) -> None:
         from connserver.storage.awaited_history import read_groups
         from connserver.storage.change_log import limit_change_log
         from connserver.storage.connection import connect, storage_errors
-        from connserver.storage.history_segments import BOUNDS, find_reader, read_segments
+        from connserver.storage.history_segments import BOUNDS, find_reader, read_segments, trim_history
 
-        trends, days = self._trends, self._config.storage.history_days
+        trends = self._trends
+        days = self._config.storage.history_days
         with connect(self.dsn, "disk", BOUNDS) as connection, storage_errors(self.dsn):
             before = read_segments(connection)
             budget, room = self._budget(sum(each.size for each in before))
-            is_trimmed = may_trim and self._is_own(connection) and self._trim(connection, budget, room)
+            has_lost_rows = False
+            if may_trim and self._is_own(connection):
+                has_lost_rows = trim_history(connection, budget, days, room)
             segments = read_segments(connection)
             if self.is_local and segments[-1].name != before[-1].name:
                 connection.execute("CHECKPOINT")  # or `storage free` could not find the new segment's files
@@ -116,23 +137,23 @@ class DiskWatch:
             is_awaited = self._await_history(connection, budget - history, now)
             since = max(0.0, *(group.since for group in read_groups(connection)))
         oldest_days = max(each.age_days or 0 for each in segments)
-        reach = max(0.0, min(days, oldest_days, (time.time() - since) / DAY_S))
-        if is_trimmed:
-            log.warning("history.trimmed", bytes=history, days=round(reach, 2))
-            trends.trimmed_before, trends.trimmed_to = now - reach * DAY_S, budget
+        covered_days = max(0.0, min(days, oldest_days, (time.time() - since) / DAY_S))
+        if has_lost_rows:
+            log.warning("history.trimmed", bytes=history, days=round(covered_days, 2))
+            trends.trimmed_before = now - covered_days * DAY_S
+            trends.trimmed_to = budget
         trends.database.add(size, now)
         trends.history.add(history, now)
         # A history stops growing once it covers the retention.
-        will_fit = history + trends.history.per_day * (days - reach) <= budget
+        will_fit = history + trends.history.per_day * (days - covered_days) <= budget
         days_left = trends.history.forecast(None if will_fit else budget - history)
-        has_gap = now - trends.trimmed_before < days * DAY_S and budget < RAISED_BUDGET * trends.trimmed_to
-        is_short = bool(days) and (has_gap or history > budget)
+        is_short = bool(days) and (trends.has_unresolved_gap(days, budget, now) or history > budget)
         self._database = DatabaseUsage(
             size_bytes=size,
             growth_bytes_per_day=trends.database.per_day,
             history_bytes=history,
             history_limit_bytes=None if budget == inf else int(budget),
-            history_days=round(reach, 4),
+            history_days=round(covered_days, 4),
             history_days_left=0.0 if is_short else days_left,
             is_history_short=is_short or trends.history.is_warning,
             history_reader=reader,
@@ -160,10 +181,12 @@ class DiskWatch:
         budget = self._config.storage.history_max_bytes or inf
         room = max(MAX_RESERVED_BYTES, budget / 4)  # a guess, for a disk that cannot be seen
         if self.is_local:
-            folder, backups = self._locations.storage_dir, Locations(self._config).backup_dir
+            folder = self._locations.storage_dir
+            backups = Locations(self._config).backup_dir
             disk = shutil.disk_usage(folder)
             if disk.total:  # 0 if the file system does not tell
-                sizes, reserve = file_sizes(backups, "*.backup"), reserved_bytes(disk.total)
+                sizes = file_sizes(backups, "*.backup")
+                reserve = reserved_bytes(disk.total)
                 next_backup = max(sizes) if sizes and device_of(backups) == device_of(folder) else 0
                 budget = min(budget, history_bytes + disk.free - reserve - next_backup)
                 room = disk.free - reserve / 2
@@ -176,19 +199,12 @@ class DiskWatch:
             return connection.execute("SELECT id FROM cluster").fetchone() == (own,)
         return self.is_local
 
-    def _trim(self, connection: BoundedConnection, budget: float, room: float) -> bool:
-        """Return whether rows were lost."""
-        from connserver.storage.history_segments import (
-            trim_history,
-        )
-
-        return trim_history(connection, budget, self._config.storage.history_days, room)
-
     def _measure_disks(self, now: float) -> list[DiskUsage]:
         locations = Locations(self._config)
         folders = [(node / "log", "wal") for node in self._nodes]
         folders += [(locations.log_dir, "logs"), (locations.backup_dir, "backups")]
-        folders += [] if external_dsn(self._config) else [(locations.storage_dir, "database")]
+        if not external_dsn(self._config):
+            folders.append((locations.storage_dir, "database"))
         disks = {device_of(locations.cluster_dir): (locations.cluster_dir, Counter[str]())}
         for folder, use in folders:
             with suppress(OSError):  # it does not exist yet, or its own process reports the problem
@@ -199,7 +215,8 @@ class DiskWatch:
         return [self._forecast(folder, sizes, now) for folder, sizes in disks.values()]
 
     def _forecast(self, folder: Path, sizes: Counter[str], now: float) -> DiskUsage:
-        disk, growth = shutil.disk_usage(folder), self._trends.disks.setdefault(str(folder), Growth())
+        disk = shutil.disk_usage(folder)
+        growth = self._trends.disks.setdefault(str(folder), Growth())
         history = self._database.history_bytes if self._database and "database" in sizes else 0
         growth.add(disk.used - history, now)
         days_left = growth.forecast(disk.free + history)

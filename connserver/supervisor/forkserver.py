@@ -123,7 +123,8 @@ class ForkServer:
             child = self._fork_requested()
             if child is not None:
                 return child
-            if not self._turn(0 if self._loads else None):
+            timeout_s = 0 if self._loads else None
+            if not self._turn(timeout_s):
                 return None
             if self._loads:
                 self._load_next()

@@ -96,7 +96,8 @@ class ProcessReporter:
 
     def poll_task(self) -> None:
         """Send the table soon if this host's task has advanced."""
-        before, self._task = self._task, running_task(self._folder)
+        before = self._task
+        self._task = running_task(self._folder)
         if self._task != before:
             self.changed()
 
@@ -116,7 +117,8 @@ class ProcessReporter:
 
     def _send(self) -> None:
         records = self._records()
-        storage, outdated = storage_state(records) | {USAGE: self.usage}, [*self.outdated]
+        storage = storage_state(records) | {USAGE: self.usage}
+        outdated = [*self.outdated]
         table = encode(
             ProcessTable(
                 host=self._host,

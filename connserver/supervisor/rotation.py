@@ -15,7 +15,8 @@ from connserver.limits import LOG_FILE_BYTES
 
 def rotate(folder: Path, *, largest_bytes: int = LOG_FILE_BYTES) -> list[str]:
     """Rotate every log file that is too large; returns their names without `.log`."""
-    rotated, refusal = [], None
+    rotated = []
+    refusal = None
     for log in sorted(folder.glob("*.log")):
         if log.stat().st_size > largest_bytes:
             try:

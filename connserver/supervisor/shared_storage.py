@@ -60,7 +60,8 @@ class SharedStorageProcess(StorageProcess):
         self._disks.is_local = self._archive.node in ("", options.node)
 
     async def _use_server(self, server: EmbeddedPostgres) -> None:
-        archive, node = self._archive, self._options.node
+        archive = self._archive
+        node = self._options.node
         if not archive.node and server.has_data:  # the cluster has just grown, or was restored here
             await super()._use_server(server)
         server.prepare()
@@ -73,7 +74,9 @@ class SharedStorageProcess(StorageProcess):
         stored = stored_generation(server.state), node
         if stored == archive.source:
             await self._offer_for_copy(server, stored)
-        if server.has_data and (archive.node != node or stored < archive.rank):
+        # A machine that becomes the holder again may still have the database of its earlier turn.
+        is_replaced = archive.node != node or stored < archive.rank
+        if server.has_data and is_replaced:
             folder = set_aside(server.state, self._options.config.cluster.name)
             log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
         if archive.node != node:
@@ -122,7 +125,7 @@ class SharedStorageProcess(StorageProcess):
             with connect(server.dsn, "supervisor", Bounds()) as connection, storage_errors(server.dsn):
                 counts.update(total for (total,) in connection.execute(COUNT_DAMAGE))
 
-        while len(counts) < 2:
+        while len(counts) < 2:  # until the number of failures differs from the first reading
             with suppress(StorageError):  # `_watch` reports it
                 await self._run_in_thread(count)
             await self._pause(CHECK_INTERVAL_S)
@@ -201,7 +204,8 @@ class SharedStorageProcess(StorageProcess):
 
     async def _create(self, server: EmbeddedPostgres, fill: Callable[[str], None]) -> None:
         """Give the server a database that `fill` has prepared before any archiver can write to it."""
-        make_directory(folder := server.state / INCOMING, 0o711)
+        folder = server.state / INCOMING
+        make_directory(folder, 0o711)
         with StateLock(folder) as lock:
             incoming = EmbeddedPostgres(folder, lock=lock, programs_in=server.state)
             try:
@@ -231,7 +235,8 @@ class SharedStorageProcess(StorageProcess):
 
     def _listen(self, server: EmbeddedPostgres, credentials: network.Credentials) -> None:
         config, node = self._options.config, self._options.node
-        host, port = RESOLVER.own_address(config.node(node).host), database_port(config, node)
+        host = RESOLVER.own_address(config.node(node).host)
+        port = database_port(config, node)
         try:
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
                 system.bind_port(probe, host, port)
@@ -244,7 +249,10 @@ class SharedStorageProcess(StorageProcess):
     def _address(self, name: str) -> tuple[str, int] | None:
         """Where a node's server listens, or None if the node is unknown."""
         own = self._options.config
-        for config in (own,) if name == self._options.node else (active_config(own), own):
+        configs = [own]
+        if name != self._options.node:
+            configs.insert(0, active_config(own))  # that node may have joined since this process started
+        for config in configs:
             if any(node.name == name for node in config.nodes):
                 return config.node(name).host, database_port(config, name)
         return None

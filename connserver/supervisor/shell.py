@@ -203,10 +203,8 @@ class Supervisor:
 
         It is killed `timeout_s` after it has reported that it is ready, so a slow start does not count.
         """
-        deadline, problem = (
-            asyncio.timeout(PROCESS_START_S * IMPORT_TIME_FACTOR),
-            f"Python did not start within {PROCESS_START_S * IMPORT_TIME_FACTOR} s",
-        )
+        deadline = asyncio.timeout(PROCESS_START_S * IMPORT_TIME_FACTOR)
+        problem = f"Python did not start within {PROCESS_START_S * IMPORT_TIME_FACTOR} s"
 
         def on_ready() -> None:
             nonlocal problem
@@ -282,7 +280,8 @@ class Supervisor:
         self._poll_timer = self._loop.call_later(
             until_next_multiple(self._loop.time(), POLL_INTERVAL_S), self._poll_control_files
         )
-        schema_before, self._schema = self._schema, self._needed_schema()
+        schema_before = self._schema
+        self._schema = self._needed_schema()
         if self._schema > schema_before:
             self.restart((STORAGE,))
         if self._replacement.has_changed() and self._archive != (
@@ -335,7 +334,8 @@ class Supervisor:
         nodes_changed = {node.name for node in before.host_nodes} != {node.name for node in config.host_nodes}
         if nodes_changed or bool(before.metrics.listen) != bool(config.metrics.listen):
             self._connect()
-        old, new = before.storage, config.storage
+        old = before.storage
+        new = config.storage
         # The storage process drops the SQL views when it starts without them.
         storage_changed = (
             _storage_settings(before) != _storage_settings(config) or old.sql_views > new.sql_views

@@ -208,7 +208,8 @@ class StorageProcess:
     async def _ensure_schema(self, dsn: str) -> None:
         from connserver.storage.schema import ensure_schema
 
-        config, level = self._options.config, self._level()
+        config = self._options.config
+        level = self._level()
         cluster = config.cluster
         await self._run_in_thread(
             lambda: ensure_schema(dsn, cluster.name, cluster.partition_groups, self._report_waiting, level)

@@ -446,7 +446,8 @@ class ProcessTree:
         process.awaits_drain = awaits_drain
         process.due = now + (DRAIN_LEAD_S if awaits_drain else STOP_GRACE_S)
         process.endpoint = ""
-        process.reason, process.reason_code = "stopping", ""
+        process.reason = "stopping"
+        process.reason_code = ""
         self._set_state(process, ProcessState.STOPPING)
         if process.pid and not awaits_drain:
             self._effects.append(Signal(process.spec.name, process.pid, hard=False))

@@ -70,7 +70,8 @@ class AdminAnswers:
         """Replace the cluster state. Returns whether the routing table has changed."""
         self.cluster = cluster
         self._is_cluster_changed = True
-        entries, prepared = table(cluster), prepared_routes(cluster)
+        entries = table(cluster)
+        prepared = prepared_routes(cluster)
         if (entries, prepared) == (self.routes.entries, self.routes.prepared):
             return False
         self.routes = Routes(cluster.digest, cluster.node, self.routes.version + 1, entries, prepared)

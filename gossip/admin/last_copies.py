@@ -14,7 +14,7 @@ from connserver.cluster.last_copy import (
     reaches_log,
 )
 from connserver.cluster.messages import RouteEntry
-from connserver.cluster.states import LIVING, ArchiveStateName
+from connserver.cluster.states import ArchiveStateName
 from gossip.admin.replica_commands import Archive
 from gossip.admin.status import group_status
 from gossip.alerts.registry import Alert
@@ -28,8 +28,7 @@ def unarchived_groups(cluster: ClusterState) -> frozenset[int]:
     """The groups whose archive is unreachable, belongs to another cluster, or has lost what it had."""
     if cluster.states.get(cluster.archive.node) == "dead":
         return frozenset(cluster.groups)  # sooner than any timeout, since one copy in memory is gone too
-    living = [name for name, state in cluster.states.items() if state in LIVING]
-    records = [record for name in living if (record := cluster.current(name))]
+    records = cluster.living.values()
     # The supervisors' checks also cover groups without a primary.
     states = {record.storage.get("state") for record in records}
     if "down" in states and "ok" not in states:
@@ -49,8 +48,10 @@ def _unrestorable(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[G
 
 def restart_risk(cluster: ClusterState, routes: Sequence[RouteEntry]) -> str:
     """Why a restart of this node could end the last complete copy of a group, or ""."""
-    groups = (group for group in _unrestorable(cluster, routes) if depends_on_archive(group, [cluster.node]))
-    return next((describe_risk(group.id) for group in groups), "")
+    for group in _unrestorable(cluster, routes):
+        if depends_on_archive(group, [cluster.node]):
+            return describe_risk(group.id)
+    return ""
 
 
 def confirms_restart(cluster: ClusterState, routes: Sequence[RouteEntry], archive: Archive) -> bool:
@@ -77,8 +78,13 @@ def last_copy_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Ite
         )
     primaries = [cluster.worker(group.primary, group.id) for group in groups]
     is_refilling = all(row and row.is_refilling and row.storage not in UNUSABLE for row in primaries)
-    repair = AWAIT_FAILOVER if cluster.archive.node and len(cluster.voters) > 1 else REPAIR_ARCHIVE
-    remedy = "Wait until the workers have refilled the database" if is_refilling else repair
+    can_fail_over = bool(cluster.archive.node) and len(cluster.voters) > 1
+    if is_refilling:
+        remedy = "Wait until the workers have refilled the database"
+    elif can_fail_over:
+        remedy = AWAIT_FAILOVER
+    else:
+        remedy = REPAIR_ARCHIVE
     text = f"The archive cannot restore the game data. {avoid}. {remedy}. Then run `cs-cluster backup FILE`."
     yield Alert("archive-incomplete", "storage", text)
 

@@ -1,7 +1,10 @@
 """The admin commands that a gossip process executes for one of its replicas: handoff, usage and recovery.
 
-Invariant: a new era begins only if this node knows of no majority that still has the log, because entries
-that only the other replicas have would be lost.
+A recovery begins a new *era* of a group, from this node's log or from the archive. The other replicas then
+discard their logs.
+
+Invariant: no era begins while this node knows of a majority that has the current log, because entries that
+only the other replicas have would be lost. A log is not current if a later era or the archive is ahead of it.
 """
 
 from __future__ import annotations
@@ -111,12 +114,15 @@ class ReplicaCommands:
         if target == self._node and replica.primary == self._node:
             raise ClusterError(f"{target} is already the primary of group {group}")
         refusal = self._log.resign(group, target)
+        if isinstance(refusal, TemporaryRefusal):
+            raise Retryable(refusal)
         if refusal:
-            raise Retryable(refusal) if isinstance(refusal, TemporaryRefusal) else ClusterError(refusal)
+            raise ClusterError(refusal)
         return HandoffStarted(group=group, from_node=self._node, view=replica.view)
 
     def _inspect_replica(self, request: InspectReplica, now: float) -> ReplicaLog:
-        replica, archive = self._status(request.group), self._archive.state(request.group)
+        replica = self._status(request.group)
+        archive = self._archive.state(request.group)
         if not isinstance(archive, Pending) and not reaches_log(archive, replica.base):
             self.doubts_archive_until = now + DOUBT_S
         return ReplicaLog(
@@ -139,38 +145,56 @@ class ReplicaCommands:
         return self._archive.take_over(request.owner, request.empty, request.back)
 
     def _begin_era(self, request: BeginEra, now: float) -> EraBegun | Pending:
-        group = request.group
-        if request.roster is not None:
-            config_era, config_number, nodes = request.roster
-            if len(nodes) not in (1, REPLICAS) or len(set(nodes)) < len(nodes):
-                raise ValueError(f"`roster` must be {REPLICA_CONFIG}")
-            self._log.learn_config(group, (config_era, config_number), tuple(nodes))
-        replica = self._status(group)
-        era, view = request.above or (0, 0)
-        is_superseded = era > replica.era  # another copy was in a later era, so a majority is not served
-
-        archived = self._archive.state(group)
+        """Recover a group. The command repeats its request while the answer is `Pending`."""
+        self._learn_roster(request)
+        replica = self._status(request.group)
+        archived = self._archive.state(request.group)
         if isinstance(archived, Pending):
             return archived
-        if isinstance(archived, ArchiveFailed):
-            if request.archive:
-                raise ClusterError(f"the archive of group {group} cannot be read: {archived.error}")
-            if not is_superseded:
-                self._refuse_with_majority(group, replica)
-            return self._start_era(group, None, (era, view))
-        if archived.is_foreign:
+        if isinstance(archived, GroupArchive) and archived.is_foreign:
             return Pending()  # the cached state is older than the takeover
+        if request.archive:
+            return self._recover_from_archive(request, replica, archived)
+        return self._recover_from_log(request, replica, archived)
 
-        log_has_archive = _contains(replica, archived)
-        if log_has_archive if request.archive else not is_superseded:
+    def _learn_roster(self, request: BeginEra) -> None:
+        """Adopt the group's nodes from the request, because this node may have missed a move."""
+        if request.roster is None:
+            return
+        config_era, config_number, nodes = request.roster
+        has_duplicates = len(set(nodes)) < len(nodes)
+        if len(nodes) not in (1, REPLICAS) or has_duplicates:
+            raise ValueError(f"`roster` must be {REPLICA_CONFIG}")
+        self._log.learn_config(request.group, (config_era, config_number), tuple(nodes))
+
+    def _recover_from_archive(
+        self, request: BeginEra, replica: ReplicaStatus, archived: GroupArchive | ArchiveFailed
+    ) -> EraBegun:
+        group = request.group
+        if isinstance(archived, ArchiveFailed):
+            raise ClusterError(f"the archive of group {group} cannot be read: {archived.error}")
+        # If the nodes' disks were restored from old snapshots, a majority has a log, but the archive is ahead
+        # of it. That majority cannot serve, and must not prevent the recovery.
+        if _contains(replica, archived):
             self._refuse_with_majority(group, replica)
-        if not request.archive and not log_has_archive:
+        return self._start_era(group, archived.op, _highest_era_and_view(request, archived))
+
+    def _recover_from_log(
+        self, request: BeginEra, replica: ReplicaStatus, archived: GroupArchive | ArchiveFailed
+    ) -> EraBegun:
+        """Works even while PostgreSQL is down, though the log then cannot be compared with the archive."""
+        group = request.group
+        highest_era_seen, _ = request.above or (0, 0)
+        # If the command has found a copy in a later era, not even a majority in this era is served.
+        is_superseded = highest_era_seen > replica.era
+        if not is_superseded:
+            self._refuse_with_majority(group, replica)
+        if isinstance(archived, GroupArchive) and not _contains(replica, archived):
             raise ClusterError(
                 f"the archive of group {group} (op {archived.op}, era {archived.era}) does not match the log "
                 f"of {self._node} (op {replica.head}, era {replica.era}): recover from the archive"
             )
-        above = max(era, archived.era), max(view, archived.view)
-        return self._start_era(group, archived.op if request.archive else None, above)
+        return self._start_era(group, None, _highest_era_and_view(request, archived))
 
     def _start_era(self, group: int, base: int | None, above: tuple[int, int]) -> EraBegun:
         refusal = self._log.begin_era(group, base, above)
@@ -195,6 +219,14 @@ class ReplicaCommands:
             )
 
 
+def _highest_era_and_view(request: BeginEra, archived: GroupArchive | ArchiveFailed) -> tuple[int, int]:
+    """What the new era must exceed: the highest numbers that the command has seen, or the archive has."""
+    era, view = request.above or (0, 0)
+    if isinstance(archived, ArchiveFailed):
+        return era, view
+    return max(era, archived.era), max(view, archived.view)
+
+
 def _contains(replica: ReplicaStatus, archived: GroupArchive) -> bool:
     """Whether the log is certain to contain everything in the archive, so that an era can continue from it.
 
@@ -202,6 +234,7 @@ def _contains(replica: ReplicaStatus, archived: GroupArchive) -> bool:
     """
     if archived.era != replica.era:
         return archived.era < replica.era
-    return archived.op <= replica.commit or (
-        replica.log_view >= archived.view and archived.op <= replica.head
-    )
+    if archived.op <= replica.commit:
+        return True
+    # This replica may have the entries without having learned that they were committed.
+    return replica.log_view >= archived.view and archived.op <= replica.head

@@ -150,7 +150,8 @@ class AdminRequests:
     def _route_by_object(
         self, origin: Origin, command: Command, arguments: Arguments, now: float
     ) -> ToWorker:
-        request, groups = parse_request(command.name, arguments), self._groups()
+        request = parse_request(command.name, arguments)
+        groups = self._groups()
         match request:
             case ListObjects():
                 if request.group is not None:

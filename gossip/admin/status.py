@@ -35,7 +35,7 @@ from connserver.cluster.messages import (
     WorkerRecord,
 )
 from connserver.cluster.outage import GAME_DOWN
-from connserver.cluster.states import BACKUP, CHECKING, LIVING, LOADED, ArchiveStateName, StorageStateName
+from connserver.cluster.states import BACKUP, CHECKING, LOADED, ArchiveStateName, StorageStateName
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert
@@ -67,8 +67,9 @@ def status(
     unix_time: float,
 ) -> Status:
     """Build the full status."""
-    records = (cluster.current(name) for name, state in cluster.states.items() if state in LIVING)
-    hosts = [usage_in(record.storage) for record in records if record]
+    hosts = [usage_in(record.storage) for record in cluster.living.values()]
+    # All nodes of a host report the same disks.
+    disks = {(disk.node, disk.path): disk for host in hosts for disk in host.disks}
     databases = (host.database for host in hosts if host.database)
     return Status(
         cluster=cluster.name,
@@ -83,7 +84,7 @@ def status(
             (row.endpoint.removesuffix(CHECKING).strip() for row in cluster.processes if row.role == BACKUP),
             default="",
         ),
-        disks=[*{(disk.node, disk.path): disk for host in hosts for disk in host.disks}.values()],
+        disks=list(disks.values()),
         # Only the host that has trimmed the history knows of that.
         database=max(databases, key=lambda database: database.is_history_short, default=None),
         backups=backup_ages(cluster, unix_time),
@@ -182,7 +183,8 @@ def timestamp(unix_ms: int) -> str:
 
 
 def _node(cluster: ClusterState, name: str) -> NodeStatus:
-    current, last_known = cluster.current(name), cluster.records.get(name)
+    current = cluster.current(name)
+    last_known = cluster.records.get(name)
     own_settings, settings = cluster.settings_of(cluster.node), cluster.settings_of(name)
     machine = cluster.machine(name)
     return NodeStatus(
@@ -235,7 +237,8 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
     rows = positions(cluster, entry)
     workers = {name: row for name in rows if (row := cluster.worker(name, entry.group))}
     commit = replica_status.group_commit(rows)
-    waits = worker.waits if worker and entry.state == "ready" else []
+    serving_worker = worker if entry.state == "ready" else None
+    waits = serving_worker.waits if serving_worker else []
     return GroupStatus(
         id=entry.group,
         first_partition=entry.first_partition,
@@ -248,7 +251,7 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         archived=worker.archived if worker else 0,
         moving_to=entry.moving_to,
         waits=convert(waits, list[WaitStatus], from_attributes=True),
-        busy_percent=worker.busy_percent if worker and entry.state == "ready" else None,
+        busy_percent=serving_worker.busy_percent if serving_worker else None,
         era=entry.era,
         grant=entry.grant,
         endpoint=entry.endpoint,
@@ -265,7 +268,8 @@ def group_status(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
 
 def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStatus:
     state: StorageStateName = "unknown"
-    error, lag = "", 0
+    error = ""
+    lag = 0
     for reported, text in [*_supervised_storage(cluster), *_worker_storage(cluster)]:
         if STORAGE_RANKS[reported] > STORAGE_RANKS[state]:
             state, error = reported, text
@@ -283,9 +287,8 @@ def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStat
 
 
 def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[StorageStateName, str]]:
-    for name in cluster.states:
-        record = cluster.current(name)
-        if record and record.storage and cluster.states[name] in LIVING:
+    for record in cluster.living.values():
+        if record.storage:
             state = cast("StorageStateName", str(record.storage.get("state", "")))
             yield STORAGE_STATES.get(state, "down"), str(record.storage.get("error", ""))
 
@@ -298,13 +301,9 @@ def _worker_storage(cluster: ClusterState) -> Iterable[tuple[StorageStateName, s
 
 
 def _living_workers(cluster: ClusterState, node: str) -> list[WorkerRecord]:
-    record = cluster.current(node) if cluster.states[node] in LIVING else None
+    record = cluster.living.get(node)
     return [row for row in record.workers if row.state != "gone"] if record else []
 
 
 def _living_gateways(cluster: ClusterState) -> list[tuple[str, GatewayReport]]:
-    rows = []
-    for name in cluster.states:
-        record = cluster.current(name) if cluster.states[name] in LIVING else None
-        rows += [(name, row) for row in record.gateways] if record else []
-    return rows
+    return [(name, gateway) for name, record in cluster.living.items() for gateway in record.gateways]

@@ -112,6 +112,8 @@ def _isolation(cluster: ClusterState) -> Alert:
 
 def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
     """Live nodes that cannot reach each other, and groups that cannot move away from them."""
+    if not cluster.cuts:
+        return
     alive = [name for name, state in cluster.states.items() if state == "alive"]
     for first, other in cluster.cuts:
         unreached = cluster.cut_from[first] | cluster.cut_from[other]
@@ -122,7 +124,7 @@ def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert
             f"{other}. Meanwhile, the groups are served by nodes that can reach each other."
         )
         yield Alert("link-cut", f"link:{first}-{other}", text)
-    for group, targets in misplaced(cluster, routes).items() if cluster.cuts else ():
+    for group, targets in misplaced(cluster, routes).items():
         if not targets:
             node = routes[group].node
             text = (
@@ -174,7 +176,9 @@ def _why_dead(cluster: ClusterState, name: str) -> str:
             "Its gossip process is running but unresponsive (hung or suspended). Run `kill -9 "
             f"{process.pid}` on its host, and the supervisor will restart it"
         )
-    reason = cluster.failures.get(name, "") or (process.reason or process.last_end if process else "")
+    reason = cluster.failures.get(name, "")
+    if not reason and process is not None:
+        reason = process.reason or process.last_end
     if reason:
         return f"Its gossip process exited and reported: {reason}"
     return f"Check its host, its network and the log of g-{name}. If it is not running, start it again"
@@ -213,9 +217,8 @@ def _sql_views(cluster: ClusterState) -> Iterable[Alert]:
 
 def _workers(cluster: ClusterState) -> Iterable[tuple[str, WorkerRecord]]:
     """The workers that run, with their nodes."""
-    for name, state in cluster.states.items():
-        record = cluster.current(name) if state in LIVING else None
-        for row in record.workers if record else ():
+    for name, record in cluster.living.items():
+        for row in record.workers:
             if row.state != "gone":
                 yield name, row
 
@@ -295,7 +298,8 @@ def _plugins(cluster: ClusterState) -> Iterable[Alert]:
 
 def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     for plugin in row.plugins:
-        state, known = str(plugin.get("state", ATTACHED)), plugin.get("name", "?")
+        state = str(plugin.get("state", ATTACHED))
+        known = plugin.get("name", "?")
         if state != ATTACHED:
             text = f"Plugin {known} {plugin.get('version', '')} of group {row.group} on {node} {state}."
             yield Alert(
@@ -307,7 +311,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     if row.state != "serving":
         return
     for item in row.quarantined:
-        incident, plugin_name = item.get("incident", ""), item.get("plugin") or "?"
+        incident = item.get("incident", "")
+        plugin_name = item.get("plugin") or "?"
         text = (
             f"{item.get('method', '?')} of plugin {plugin_name} {item.get('version', '')} crashed its worker "
             f"and is quarantined in group {row.group}. See `cs-cluster logs --incident {incident}`. After "
@@ -390,7 +395,8 @@ def _storage(cluster: ClusterState) -> Iterable[Alert]:
             text, groups = worst.setdefault(row.storage, (row.storage_error, []))
             worst[row.storage] = (text or row.storage_error, [*groups, row.group])
     for state, (error, groups) in worst.items():
-        name, which = STORAGE_ALERTS[state], ", ".join(map(str, sorted(set(groups))))
+        name = STORAGE_ALERTS[state]
+        which = ", ".join(map(str, sorted(set(groups))))
         if state == "foreign":
             yield Alert(name, "storage", f"Groups {which} are not archived: {error}.")
             continue

@@ -28,9 +28,12 @@ def library_alerts(workers: Iterable[tuple[str, WorkerRecord]]) -> Iterator[Aler
     reports: dict[tuple[str, str], list[tuple[str, dict[str, str]]]] = defaultdict(list)
     outdated: dict[str, set[str]] = defaultdict(set)
     for node, worker in workers:
-        for plugin in worker.plugins if worker.state != "gone" else ():
-            if "libraries" in plugin:  # earlier releases do not report them
-                versions = dict(pin.partition("==")[::2] for pin in str(plugin["libraries"]).split())
+        if worker.state == "gone":
+            continue
+        for plugin in worker.plugins:
+            if "libraries" in plugin:
+                pins = (pin.partition("==") for pin in str(plugin["libraries"]).split())
+                versions = {library: version for library, _, version in pins}
                 reports[str(plugin.get("name")), str(plugin.get("digest"))].append((node, versions))
             for library in str(plugin.get("outdated_libraries", "")).split():
                 outdated[node].add(library)

@@ -44,7 +44,9 @@ class Reconfiguration(Learner):
         """Set the nodes that should hold the group; see `ReplicaHost.set_target_config`."""
         self.now = now
         if nodes != self.target_nodes:
-            self.target_nodes, self.target_set_at, self.next_drain_at = nodes, now, now
+            self.target_nodes = nodes
+            self.target_set_at = now
+            self.next_drain_at = now
             self.mark_and_tick()
         if nodes == self.placement:
             self.target_nodes = self.placement  # so that `wants_successor` can compare by identity
@@ -81,13 +83,11 @@ class Reconfiguration(Learner):
     @property
     def waits(self) -> str:
         """What a slow reconfiguration is waiting for, or ""."""
-        if (
-            self.target_nodes in (None, self.placement)
-            or not self.leads
-            or self.now - self.target_set_at < SLOW_RECONFIG_S
-        ):
+        if self.target_nodes is None or self.target_nodes == self.placement:
             return ""
-        behind = [name for name in self.target_nodes or () if not self._is_caught_up(name)]
+        if not self.leads or self.now - self.target_set_at < SLOW_RECONFIG_S:
+            return ""
+        behind = [name for name in self.target_nodes if not self._is_caught_up(name)]
         copied = [name for name in behind if name not in self.placement]
         if copied:
             return f"the log of group {self.group} is being copied to {' and '.join(copied)}"
@@ -115,7 +115,8 @@ class Reconfiguration(Learner):
         peer = self.peers.get(name) or self._learner(name)
         if peer is None or not self._is_draining:
             return peer
-        return peer if peer.last_ok is not None and peer.last_ok.barrier >= self.min_ack_barrier else None
+        is_fresh = peer.last_ok is not None and peer.last_ok.barrier >= self.min_ack_barrier
+        return peer if is_fresh else None
 
     @property
     def _is_draining(self) -> bool:
@@ -134,7 +135,8 @@ class Reconfiguration(Learner):
         self.learners.pop(sender, None)
         peer = self.peers.get(sender)
         if peer is not None:
-            peer.match, peer.last_ok = -1, None
+            peer.match = -1
+            peer.last_ok = None
             self.mark()  # so that its next acknowledgement is processed even if it repeats the last one
         if self._is_draining:
             self._require_fresh_acks()
@@ -156,12 +158,15 @@ class Reconfiguration(Learner):
 
         The old replica counts even without a worker, which may merely be restarting.
         """
-        dropped = (name for name in self.placement if name not in (self.target_nodes or ()))
-        if all(
-            name != self.me and self.now - self.peers[name].contact_at > LOST_REPLICA_S for name in dropped
-        ):
-            return []
-        return [name for name in self.new_nodes if not ((learner := self._learner(name)) and learner.ready)]
+        targets = self.target_nodes or ()
+        dropped = [name for name in self.placement if name not in targets]
+        if all(map(self._is_lost_replica, dropped)):
+            return []  # the group gives up nothing that could serve
+        learners = {name: self._learner(name) for name in self.new_nodes}
+        return [name for name, learner in learners.items() if learner is None or not learner.ready]
+
+    def _is_lost_replica(self, name: str) -> bool:
+        return name != self.me and self.now - self.peers[name].contact_at > LOST_REPLICA_S
 
     def _first_primary(self, op: int) -> str | None:
         """The target node that can take over soonest: one with a ready worker, or this one. None: wait."""

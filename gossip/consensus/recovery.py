@@ -2,7 +2,7 @@
 
 Upholds rules 8 and 9. The only replica of a group has no peers to ask, so its empty disk counts as a first
 start. A new era (`begin_era`) is bootstrapped like a new group, except that a majority is enough and one
-replica supplies the initial log.
+replica supplies the initial log. Such an era is *seeded*.
 """
 
 from __future__ import annotations
@@ -84,7 +84,8 @@ class Recovery(ViewChange):
         self._alert_if_stuck()
         self.last_round_at = self.now
         self.nonce = self.host.nonce()
-        self.answers, self.offer = {}, None
+        self.answers = {}
+        self.offer = None
         for name in self.peers:
             self.send(name, Recover(self.group, self.era, self.view, self.nonce))
         if not self.peers:
@@ -171,9 +172,10 @@ class Recovery(ViewChange):
             return
         if message.nonce != self.nonce or self.status not in (Status.BLANK, Status.RECOVERING):
             return
-        newer = message.era >= self.era if self.status is Status.BLANK else message.era > self.era
+        is_known_loss = self.status is Status.RECOVERING and message.era == self.era
+        is_news = message.era >= self.era and not is_known_loss
         # Rule 9: the group has been bootstrapped, so an empty disk means a lost log, not a first start.
-        if message.status in OPENED and newer:
+        if message.status in OPENED and is_news:
             if message.status in PARTICIPATING:
                 self.lose_log(message.era, message.placement, config_number(message.view))
             else:
@@ -190,7 +192,8 @@ class Recovery(ViewChange):
         if self.transfer or self.install_write or self.form_write:
             return
         seeded = self.offer is not None and self.offer.seeded
-        if len(self.answers) < (self.majority - 1 if seeded else len(self.peers)):
+        needed_answers = self.majority - 1 if seeded else len(self.peers)
+        if len(self.answers) < needed_answers:
             return
         recorded = [answer.recorded for answer in self.answers.values()]
         known = self.host.ensure_generation(max(recorded, default=0))
@@ -257,10 +260,9 @@ class Recovery(ViewChange):
 
     def _form_first(self) -> None:
         """On the group's first node, write the bootstrap record if every replica is blank (rule 9)."""
-        new = not self.era and not any(
-            answer.era or answer.status is not Status.BLANK for answer in self.answers.values()
-        )
-        if new and self.placement[0] == self.me:
+        if self.era or self.placement[0] != self.me:
+            return
+        if all(answer.status is Status.BLANK and not answer.era for answer in self.answers.values()):
             self._write_formed(FIRST_ERA, 0, self.placement, False, self.me)
 
     def on_form(self, sender: str, message: Form) -> None:
@@ -290,10 +292,14 @@ class Recovery(ViewChange):
         coordinator: str,
         base: int = KEEP_LOG,
     ) -> None:
-        self.era, self.view, self.seeded, self.coordinator = era, view, seeded, coordinator
+        self.era = era
+        self.view = view
+        self.seeded = seeded
+        self.coordinator = coordinator
         self.status = Status.FORMING
         self.alerted = ""
-        self.formed, self.open_write = set(), 0
+        self.formed = set()
+        self.open_write = 0
         record = Formed(
             group=self.group,
             era=era,
@@ -328,13 +334,12 @@ class Recovery(ViewChange):
         A seeded era needs only a majority, but waits for this replica's lease promise to expire (rule 12).
         """
         needed = self.majority - 1 if self.seeded else len(self.peers)
-        if (
-            len(self.formed) >= needed
-            and not self.open_write
-            and not (self.seeded and self.has_active_promise)
-        ):
-            self.open_write = self.write(Opened(self.group), sync=True)
-            self.mark()
+        if len(self.formed) < needed or self.open_write:
+            return
+        if self.seeded and self.has_active_promise:
+            return
+        self.open_write = self.write(Opened(self.group), sync=True)
+        self.mark()
 
     def opened_by(self, sender: str) -> None:
         """Handle a message that only a replica of an open group can have sent."""
@@ -405,27 +410,35 @@ class Recovery(ViewChange):
         """
         era = max(self.era, known_era) + 1
         is_new = self.leads and self.log.head == self.log.base  # created by a split, and still unused
-        if is_new or not (is_moved or config or era >= RECONFIGURED_ERAS):
+        was_reconfigured = is_moved or config > 0 or era >= RECONFIGURED_ERAS
+        if is_new or not was_reconfigured:
             return era
-        later = era // RECONFIGURED_ERAS + 1
-        return (
-            later * RECONFIGURED_ERAS + crc32(" ".join(self.placement).encode(), config) % RECONFIGURED_ERAS
-        )
+        next_multiple = (era // RECONFIGURED_ERAS + 1) * RECONFIGURED_ERAS
+        config_hash = crc32(" ".join(self.placement).encode(), config) % RECONFIGURED_ERAS
+        return next_multiple + config_hash
 
     def _era_refusal(self, base: int | None, known_era: int, nodes: ReplicaNodes) -> str:
-        holds = self.status in PARTICIPATING
-        holds |= self.status is Status.FORMING and self.seeded and self.coordinator == self.me
-        holds &= self.log_view != NEVER_INSTALLED
+        """Why no era can begin from op `base` of the archive, or from this log if that is None; else ""."""
         if self.me not in nodes:
             return f"{self.me} is not in its placement {', '.join(nodes)}"
-        if base is None and not holds:
+        if base is None and not self._can_seed():
             return f"{self.me} holds no log of it ({self.status.value})"
-        if base is None and self._is_working() and known_era <= self.era:
-            return "it is healthy, so there is nothing to recover"
-        # If a later era exists, it has already discarded what this replica's era committed.
-        if base is not None and holds and base < self.commit and known_era <= self.era:
+        if known_era > self.era:
+            return ""  # the later era has already discarded what this replica's era committed
+        if base is None:
+            return "it is healthy, so there is nothing to recover" if self._is_working() else ""
+        if self._can_seed() and base < self.commit:
             return f"{self.me} holds committed entries up to op {self.commit}, above the archive's {base}"
         return ""
+
+    def _can_seed(self) -> bool:
+        """Whether this replica has a log from which an era could begin."""
+        if self.log_view == NEVER_INSTALLED:
+            return False
+        if self.status is Status.FORMING:
+            # An earlier `recover` has begun an era here, which has not found a majority yet.
+            return self.seeded and self.coordinator == self.me
+        return self.status in PARTICIPATING
 
     def _is_working(self) -> bool:
         if self.status is not Status.NORMAL:
@@ -446,7 +459,8 @@ class Recovery(ViewChange):
     def _discard_log(self, era: int, status: Status) -> None:
         self.reset_view_state()
         self.era, self.status = era, status
-        self.view, self.log_view = 0, NEVER_INSTALLED
+        self.view = 0
+        self.log_view = NEVER_INSTALLED
         self.form_write = self.open_write = 0
         self.answers, self.formed, self.offer = {}, set(), None
         self.alerted = ""

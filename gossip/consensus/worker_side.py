@@ -254,16 +254,17 @@ class WorkerSide(ReplicaState):
         With a full disk, a grant is given only after no other replica has been able to take over for a while.
         The worker then serves reads, and writes are refused.
         """
-        return (
-            self.leads
-            and (self.now >= self.old_leases_until or self.may_execute_early)
-            and self.handoff is None
-            and (not self.disk_full or not self.peers or self.now >= self.handoff_due)
-            and self.commit == self.log.head
-            and self.worker_op == self.commit
-            and self.worker_state_op <= self.commit
-            and self.reconfig_entry is None
-        )
+        if not self.leads or self.handoff is not None:
+            return False
+        if self.now < self.old_leases_until and not self.may_execute_early:
+            return False  # rule 12: an earlier primary may still hold a lease
+        if self.disk_full and self.peers and self.now < self.handoff_due:
+            return False
+        if self.commit != self.log.head or self.worker_op != self.commit:
+            return False
+        if self.worker_state_op > self.commit:
+            return False  # the worker has loaded a snapshot that is newer than this log
+        return self.reconfig_entry is None
 
     @property
     def archive_problem(self) -> str:

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 from statistics import median_high, median_low
-from typing import Final
+from typing import Final, NamedTuple
 
 from connserver.cluster.messages.clocks import MAX_SKEW_S, STEP_S, ClockReading
 from connserver.protocol.records import replace
@@ -41,6 +41,14 @@ SAMPLES: Final = 3
 """A delayed heartbeat seems to come from a slow clock, so the least delayed of this many counts."""
 
 
+class _PeerClock(NamedTuple):
+    """What a peer's last heartbeat has shown."""
+
+    heard_at: float
+    system_time: float
+    has_cluster_clock: bool
+
+
 class Clocks:
     """This node's copy of the cluster's clock, and how the system clocks of its peers differ from its own."""
 
@@ -53,14 +61,15 @@ class Clocks:
         self._monotonic = monotonic
         self._system = system
         self._reading: ClockReading | None = None
-        self._peers: dict[str, tuple[float, float, bool]] = {}
-        """When each peer was last heard, its system time then, and whether it has the cluster's clock."""
+        self._peers: dict[str, _PeerClock] = {}
         self._samples: deque[ClockReading] = deque(maxlen=SAMPLES)
         self._wrong_since = inf
 
     def read(self) -> ClockReading | None:
         """Return the cluster's clock, or None if it has not started."""
-        return self._reading and replace(self._reading.at(self._monotonic()), system=self._system())
+        if self._reading is None:
+            return None
+        return replace(self._reading.at(self._monotonic()), system=self._system())
 
     def start(self) -> ClockReading:
         """Return the cluster's clock, and start it if no node has done so."""
@@ -82,9 +91,9 @@ class Clocks:
     # --- following the reference ---
 
     def receive(self, peer: str, system_time: float, reading: ClockReading | None) -> None:
-        """Handle the clocks in a heartbeat. Nodes of earlier releases send no `reading`."""
+        """Handle the clocks in a heartbeat. `reading` is None until the peer has the cluster's clock."""
         now = self._monotonic()
-        self._peers[peer] = now, system_time, reading is not None
+        self._peers[peer] = _PeerClock(now, system_time, has_cluster_clock=reading is not None)
         if reading is None:
             return
         own = self._reading
@@ -117,8 +126,9 @@ class Clocks:
         if self._reading is None:
             return
         own = self._reading = self._reading.at(self._monotonic())
-        now, times = own.monotonic, self._system_times(own.monotonic)
-        candidates = [name for name in times if name == self._node or self._peers[name][2]]
+        now = own.monotonic
+        times = self._system_times(own.monotonic)
+        candidates = [name for name in times if name == self._node or self._peers[name].has_cluster_clock]
         # A wrong clock may be running fast or slow to catch up, and its monotonic clock with it.
         self._reference = min(candidates, key=lambda name: (abs(times[name] - own.goal) > MAX_SKEW_S, name))
         if self._reference != self._node or len(times) < self._majority:
@@ -126,12 +136,16 @@ class Clocks:
             return
         self._samples.clear()
         goal = self._nearest_median(times, own.unix)
-        error_s, is_agreed = abs(goal - own.unix), self._is_agreed(times, goal)
+        error_s = abs(goal - own.unix)
+        is_agreed = self._is_agreed(times, goal)
         self._wrong_since = min(self._wrong_since, now) if error_s > MAX_SKEW_S else inf
         is_due = now - self._wrong_since >= STEP_AFTER_S
-        if (is_agreed and not own.epoch) or (is_due and not has_players()):
-            own = replace(own, unix=goal, world=own.world and max(own.world, goal), epoch=own.epoch + 1)
+        replaces_first_guess = is_agreed and not own.epoch
+        if replaces_first_guess or (is_due and not has_players()):
+            world = max(own.world, goal) if own.world else 0.0  # it stays 0 in a game without worlds
+            own = replace(own, unix=goal, world=world, epoch=own.epoch + 1)
         elif is_due and error_s > MAX_SLEWED_S:
+            # Players are connected, so world time, on which their movement depends, does not jump.
             own = replace(own, unix=goal, epoch=own.epoch + 1)
         self._reading = replace(own, goal=goal)
 
@@ -143,10 +157,8 @@ class Clocks:
 
     def _nearest_median(self, times: dict[str, float], unix: float) -> float:
         """Return the median. Between the two middle ones of an even number, `unix` decides."""
-        median, own = (
-            min(max(unix, median_low(times.values())), median_high(times.values())),
-            times[self._node],
-        )
+        median = min(max(unix, median_low(times.values())), median_high(times.values()))
+        own = times[self._node]
         return own if abs(own - median) <= SYNCHRONIZED_S else median
 
     def _is_agreed(self, times: dict[str, float], goal: float) -> bool:
@@ -156,7 +168,8 @@ class Clocks:
 
     def wrong(self, now: float) -> list[str]:
         """The nodes whose system clocks are too far from the median."""
-        times, own = self._system_times(now), self._reading
+        times = self._system_times(now)
+        own = self._reading
         middle = self._nearest_median(times, own.at(now).unix if own is not None else -inf)
         return [name for name, time in times.items() if abs(time - middle) > MAX_SKEW_S]
 
@@ -169,7 +182,8 @@ class Clocks:
 def _is_newer(reading: ClockReading, own: ClockReading, now: float) -> bool:
     """Whether a peer's clock has stepped, or this machine's has stood still, as in a paused VM."""
     lead_s = now - own.monotonic + STEP_S
-    return (reading.epoch, reading.unix) > (
-        own.epoch,
-        own.unix + lead_s,
-    ) or reading.world > own.world + lead_s
+    if reading.world > own.world + lead_s:
+        return True
+    if reading.epoch != own.epoch:
+        return reading.epoch > own.epoch
+    return reading.unix > own.unix + lead_s

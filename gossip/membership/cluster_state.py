@@ -34,6 +34,9 @@ UNREACHABLE: Final = "unreachable"
 UNKNOWN: Final = "unknown"
 """State of a process that no live node reports about."""
 
+_STALE, _SECOND_HAND, _FIRST_HAND = range(3)
+"""How far a node's report about a process is trusted."""
+
 Cut = tuple[str, str]
 """Two nodes that cannot reach each other, in the order of the file."""
 
@@ -68,7 +71,7 @@ class ClusterState:
 
     def settings_of(self, node: str) -> SettingsUse | None:
         """Which settings a live node uses; None if it does not report them."""
-        record = self.current(node) if self.states.get(node) == "alive" else None
+        record = self.alive.get(node)
         return record.settings if record else None
 
     @property
@@ -93,6 +96,12 @@ class ClusterState:
     def alive(self) -> dict[str, NodeRecord]:
         """The current records of the nodes that are alive and not suspected."""
         names = (name for name, state in self.states.items() if state == "alive")
+        return {name: record for name in names if (record := self.current(name)) is not None}
+
+    @cached_property
+    def living(self) -> dict[str, NodeRecord]:
+        """Like `alive`, but also has the nodes that are suspected and not yet declared dead."""
+        names = (name for name, state in self.states.items() if state in LIVING)
         return {name: record for name in names if (record := self.current(name)) is not None}
 
     @cached_property
@@ -123,8 +132,11 @@ class ClusterState:
     @property
     def is_archive_current(self) -> bool:
         """Whether it is certain that no failover has replaced `archive`."""
-        is_pending = any(each.rank > self.archive.rank for each in self.archive_proposals.values())
-        return not self.archive.node or (self.is_majority(self.alive) and not is_pending)
+        if not self.archive.node:
+            return True  # only a shared embedded database fails over
+        if not self.is_majority(self.alive):
+            return False  # the others may have replaced it without this node
+        return not any(each.rank > self.archive.rank for each in self.archive_proposals.values())
 
     @property
     def holder_usage(self) -> HostUsage:
@@ -164,8 +176,10 @@ class ClusterState:
 
     def can_lead(self, node: str, group: int) -> bool:
         """Whether a node's replica and worker of a group could take over now."""
-        record = self.current(node) if self.states[node] in LIVING else None
-        return any(row.group == group and row.ready for row in record.positions) if record else False
+        record = self.living.get(node)
+        if record is None:
+            return False
+        return any(row.group == group and row.ready for row in record.positions)
 
     @cached_property
     def move(self) -> Move | None:
@@ -184,15 +198,16 @@ class ClusterState:
 
         A node that is already copying a log stays eligible for as long as it is alive.
         """
-        own = self.current(node) if node in self._heard_by else None
-        if own is None or own.refusal or self.placement is None:
+        record = self.living.get(node)
+        if record is None or record.refusal or self.placement is None:
             return False
-        if {row.group for row in own.positions} - self.placement.groups_of(node):
+        groups_being_copied = {row.group for row in record.positions} - self.placement.groups_of(node)
+        if groups_being_copied:
             return True
-        heard = self._heard_by[node]
-        return all(
-            node in theirs and name in heard for name, theirs in self._heard_by.items() if name != node
-        )
+        others = self._heard_by.keys() - {node}
+        hears_all = others <= self._heard_by[node]
+        is_heard_by_all = all(node in self._heard_by[other] for other in others)
+        return hears_all and is_heard_by_all
 
     @cached_property
     def _heard_by(self) -> dict[str, set[str]]:
@@ -207,11 +222,13 @@ class ClusterState:
 
     def notifiers(self) -> list[NotifierReport]:
         """The notifiers' reports. A node that is down cannot send, but what it has sent still counts."""
-        return [
-            report if self.states[node] in LIVING and self.current(node) else replace(report, ticket=0)
-            for node, record in self.records.items()
-            if (report := record.notifier)
-        ]
+        reports = []
+        for node, record in self.records.items():
+            if record.notifier is None:
+                continue
+            can_send = node in self.living
+            reports.append(record.notifier if can_send else replace(record.notifier, ticket=0))
+        return reports
 
     def worker(self, node: str, group: int) -> WorkerRecord | None:
         """A node's worker for a group, even one that has exited during the node's current incarnation."""
@@ -230,9 +247,8 @@ class ClusterState:
     def commits(self) -> dict[int, tuple[int, int]]:
         """For each group its newest era and the highest op that a replica knows to be committed in it."""
         commits: dict[int, tuple[int, int]] = {}
-        for name, state in self.states.items():
-            record = self.current(name) if state in LIVING else None
-            for row in record.positions if record else ():
+        for record in self.living.values():
+            for row in record.positions:
                 commits[row.group] = max(commits.get(row.group, (0, 0)), (row.era, row.commit))
         return commits
 
@@ -253,14 +269,20 @@ class ClusterState:
         best: dict[tuple[str, str], tuple[int, ProcessRecord]] = {}
         for reporter in self.states:
             record = self.records.get(reporter)
-            is_current = self.states[reporter] in LIVING and self.current(reporter) is not None
-            for row in record.processes if record else ():
+            if record is None:
+                continue
+            for row in record.processes:
                 if row.node not in self.states:
                     continue
-                rank = (2 if row.node == reporter else 1) if is_current else 0
+                trust = self._trust_in(reporter, row)
                 known = best.get((row.node, row.name))
-                if known is None or rank > known[0]:
-                    shown = row if rank else replace(row, state=UNKNOWN, pid=0)
-                    best[row.node, row.name] = rank, shown
+                if known is None or trust > known[0]:
+                    shown = replace(row, state=UNKNOWN, pid=0) if trust == _STALE else row
+                    best[row.node, row.name] = trust, shown
         order = {name: index for index, name in enumerate(self.states)}
         return sorted((row for _, row in best.values()), key=lambda row: (order[row.node], row.name))
+
+    def _trust_in(self, reporter: str, process: ProcessRecord) -> int:
+        if reporter not in self.living:
+            return _STALE
+        return _FIRST_HAND if process.node == reporter else _SECOND_HAND

@@ -75,8 +75,7 @@ class OperationDriver:
         seen, steps = self._current()
         errors = {
             _key(failed): failed.problem
-            for name, state in seen.cluster.states.items()
-            if state == "alive" and (record := seen.cluster.current(name))
+            for record in seen.cluster.alive.values()
             for failed in record.failed_steps
         }
         records = (step.record for step in steps)
@@ -90,7 +89,9 @@ class OperationDriver:
     def alerts(self) -> Iterator[Alert]:
         """An alert for each operation that is blocked, on the coordinator. `apply` has `settings-wait`."""
         cluster = self._observe().cluster
-        for each in self.describe() if _coordinator(cluster) == cluster.node else ():
+        if _coordinator(cluster) != cluster.node:
+            return
+        for each in self.describe():
             if each.problem and each.kind != "apply":
                 text = f"The operation `{each.kind}` ({each.subject}) is blocked: {each.problem}."
                 yield Alert("operation-blocked", f"operation:{each.kind}", text[:RECORD_TEXT_CHARS])
@@ -99,31 +100,34 @@ class OperationDriver:
         """Perform the actions that are due. Returns whether this node has any, or had until now."""
         self._now = now
         seen, steps = self._current()
-        before, cluster = self._attempts, seen.cluster
-        own = [step for step in steps if step.action and (step.node or _coordinator(cluster)) == cluster.node]
+        own = [step for step in steps if step.action and _performer(step, seen.cluster) == seen.cluster.node]
+        before = self._attempts
         self._attempts = {
             _key(step.record): before.get(_key(step.record), _Attempts(step.record)) for step in own
         }
         for step in own:
-            if (attempts := self._attempts[_key(step.record)]).due <= now:
+            attempts = self._attempts[_key(step.record)]
+            if attempts.due <= now:
                 self._attempt(step, attempts)
         return bool(before or own)
 
     def _current(self) -> tuple[Observation, list[Step]]:
         """The latest observation and its steps, which are computed only after a change."""
-        seen, last = self._observe(), self._seen
+        seen = self._observe()
+        last = self._seen
         if last is None or last.cluster is not seen.cluster or last.settings is not seen.settings:
             self._seen, self._steps = seen, [step for source in SOURCES for step in source(seen)]
         return seen, self._steps
 
     def _attempt(self, step: Step, attempts: _Attempts) -> None:
         problems = [self._probe(endpoint) for endpoint in step.endpoints]
-        if any(problem != "" for problem in problems):
+        if any(problem != "" for problem in problems):  # also None, while a probe has no result yet
             attempts.error = next(filter(None, problems), attempts.error)
             return
         attempts.count += 1
         attempts.due = inf
-        if isinstance(action := step.action, StartLog):
+        action = step.action
+        if isinstance(action, StartLog):
             error = self._log.begin_era(
                 action.group, split_base_op(action.group), (SPLIT_ERA - 1, action.view)
             )
@@ -140,10 +144,13 @@ def _key(record: OperationRecord) -> StepKey:
     return record.kind, record.subject, record.step
 
 
+def _performer(step: Step, cluster: ClusterState) -> str:
+    return step.node or _coordinator(cluster)
+
+
 def _coordinator(cluster: ClusterState) -> str:
     """The first node that is alive and serves."""
-    for name, state in cluster.states.items():
-        record = cluster.current(name) if state == "alive" else None
-        if record is not None and not record.refusal:
+    for name, record in cluster.alive.items():
+        if not record.refusal:
             return name
     return ""

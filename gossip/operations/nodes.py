@@ -26,10 +26,12 @@ def node_steps(seen: Observation) -> Iterator[Step]:
     cluster, settings = seen.cluster, seen.settings
     if cluster.placement is None or not settings.number:
         return
-    named, removing = nodes_in(settings.text), removing_in(settings.text)
+    named = nodes_in(settings.text)
+    removing = removing_in(settings.text)
     placed = dict.fromkeys(chain.from_iterable(cluster.placement.groups))
     leaving = [*removing, *(name for name in placed if name not in named)]
-    awaited = [name for name in named if not (cluster.incarnations.get(name) or name in (*placed, *removing))]
+    never_heard = [name for name in named if not cluster.incarnations.get(name)]
+    awaited = [name for name in never_heard if name not in placed and name not in removing]
     for name in awaited:
         text = f"waiting for {name} to start; run or repeat `cs-cluster node join` or `up` on its machine"
         # Removing the successor would not cancel a replacement, but leave the cluster one node short.
@@ -44,45 +46,52 @@ def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Ste
     cluster, settings = seen.cluster, seen.settings
     assert cluster.placement is not None
     cancel = f"cs-cluster node remove {name} --cancel" if name in nodes_in(settings.text) else ""
+    others = [node for node in nodes_in(settings.text) if node != name]
+
+    def waiting(text: str, problem: str = "") -> Step:
+        return Step(OperationRecord(kind, name, 1, 2, text, problem=problem, cancel=cancel))
+
     if count := len(cluster.placement.groups_of(name)):
         text = f"{count} {'group has' if count == 1 else 'groups have'} yet to move to other nodes"
         if cluster.move is not None or _count_moves(cluster):
-            return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
+            return waiting(text)
         if awaited:
-            return Step(OperationRecord(kind, name, 1, 2, f"{text}, once {awaited[0]} runs", cancel=cancel))
-        staying = (node for node in nodes_in(settings.text) if node != name)
-        problem = next(filter(None, (absence(cluster, node) for node in staying)), "")
-        return Step(
-            OperationRecord(
-                kind=kind, subject=name, step=1, steps=2, text=text, problem=problem, cancel=cancel
-            )
-        )
-    archive = cluster.archive
-    is_copied_from = archive.source is not None and archive.source[1] == name
-    if archive.node == name or (is_copied_from and not cluster.reaches(archive.node, archive)):
-        text, problem = "the archive has yet to move to another machine", ""
-        if [node for node in cluster.alive if cluster.reaches(node, archive)] == [name] == [archive.node]:
-            problem = f"no other machine reaches the PostgreSQL of {name}; open the ports that `check` lists"
-        return Step(
-            OperationRecord(
-                kind=kind, subject=name, step=1, steps=2, text=text, problem=problem, cancel=cancel
-            )
-        )
+            return waiting(f"{text}, once {awaited[0]} runs")
+        absences = (absence(cluster, node) for node in others)
+        return waiting(text, next(filter(None, absences), ""))
+    if _is_needed_for_archive(cluster, name):
+        return waiting("the archive has yet to move to another machine", _why_archive_stays(cluster, name))
     if _may_have_history(cluster, name):
-        text = (
+        return waiting(
             f"the change history has yet to arrive; see `cs-cluster logs --process storage` on {name}, or "
             f"stop {name} to give that history up"
         )
-        return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
     record = OperationRecord(kind, name, 2, 2, f"removing {name} from the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.
-    others = [node for node in nodes_in(settings.text) if node != name]
     uses = [use for node in others if (use := cluster.settings_of(node))]
     has_majority = 2 * sum(use.running == settings.digest for use in uses) > len(others)
     is_settled = all(route.state == READY for route in seen.routes) and not restarting_nodes(seen)
     if not (has_majority and is_settled):
         return Step(record)
     return Step(record, ProposeSettings(text=without_node_in(settings.text, name), number=settings.number))
+
+
+def _is_needed_for_archive(cluster: ClusterState, name: str) -> bool:
+    """Whether a node holds the embedded database, or the new holder is still copying it from there."""
+    archive = cluster.archive
+    if archive.node == name:
+        return True
+    if archive.source is None:
+        return False
+    _, source_node = archive.source
+    return source_node == name and not cluster.reaches(archive.node, archive)
+
+
+def _why_archive_stays(cluster: ClusterState, name: str) -> str:
+    connected = [node for node in cluster.alive if cluster.reaches(node, cluster.archive)]
+    if cluster.archive.node == name and connected == [name]:
+        return f"no other machine reaches the PostgreSQL of {name}; open the ports that `check` lists"
+    return ""
 
 
 def _may_have_history(cluster: ClusterState, name: str) -> bool:

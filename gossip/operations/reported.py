@@ -17,19 +17,20 @@ def worker_steps(seen: Observation) -> Iterator[Step]:
     """Yield the operations of each group's primary."""
     for route in seen.routes:
         worker = seen.cluster.worker(route.node, route.group)
-        yield from map(Step, worker.operations if worker else ())
+        if worker is not None:
+            yield from map(Step, worker.operations)
 
 
 def task_steps(seen: Observation) -> Iterator[Step]:
     """Yield the task of each host once. A node that has stopped keeps the last one that it reported."""
-    cluster, steps = seen.cluster, dict[tuple[str, str], Step]()
-    for name, state in cluster.states.items():
-        record = cluster.records.get(name)
-        if record is not None and (task := record.task) is not None:
-            if state not in LIVING:
-                problem = (
-                    f"node {name} is {state}; if that lasts, run `cs-cluster up --detach` on its machine"
-                )
-                task = replace(task, problem=problem)
-            steps.setdefault((task.kind, task.subject), Step(task))
+    steps: dict[tuple[str, str], Step] = {}
+    for name, state in seen.cluster.states.items():
+        record = seen.cluster.records.get(name)
+        if record is None or record.task is None:
+            continue
+        task = record.task
+        if state not in LIVING:
+            problem = f"node {name} is {state}; if that lasts, run `cs-cluster up --detach` on its machine"
+            task = replace(task, problem=problem)
+        steps.setdefault((task.kind, task.subject), Step(task))
     yield from steps.values()

@@ -29,10 +29,12 @@ def restarting_nodes(seen: Observation) -> dict[str, SettingsUse]:
     nodes = {}
     for name in nodes_in(settings.text):
         record = cluster.records.get(name)
-        use = record.settings if record else None
+        if record is None or record.settings is None:
+            continue
+        use = record.settings
         # A node that is down gets the settings when it starts, unless it went down for them.
-        is_outdated = use is not None and use.running != settings.digest and cluster.states[name] == "alive"
-        if use is not None and (is_outdated or use.turn in AWAY):
+        is_outdated = use.running != settings.digest and cluster.states[name] == "alive"
+        if is_outdated or use.turn in AWAY:
             nodes[name] = use
     return nodes
 
@@ -49,12 +51,10 @@ def apply_steps(seen: Observation) -> Iterator[Step]:
     unknown = sum(name not in cluster.records and _has_groups(cluster, name) for name in others)
     active = [f"{name} {PHASES[use.turn]}" for name, use in nodes.items() if use.turn in PHASES]
     text = active[0] if active else f"waiting to restart {listed([*nodes])}"
-    # While one node restarts, the others wait for it, which is no problem.
-    is_busy = any(use.turn in AWAY and cluster.states[name] != "dead" for name, use in nodes.items())
-    problem = "" if is_busy else next((use.waits for use in nodes.values() if use.waits), "")
-    subject, cancel = "settings", "cs-cluster apply --undo" if settings.former else ""
-    if settings.former and nodes_in(settings.former) != nodes_in(settings.text):
-        subject, cancel = "the node list", ""  # part of adding or removing a node, which has its own command
+    changes_node_list = bool(settings.former) and nodes_in(settings.former) != nodes_in(settings.text)
+    subject = "the node list" if changes_node_list else "settings"
+    # Adding or removing a node is cancelled with its own command.
+    can_undo = bool(settings.former) and not changes_node_list
     yield Step(
         OperationRecord(
             kind="apply",
@@ -62,10 +62,16 @@ def apply_steps(seen: Observation) -> Iterator[Step]:
             step=done + 1,
             steps=done + len(nodes) + unknown,
             text=text,
-            problem=problem,
-            cancel=cancel,
+            problem=_why_stalled(cluster, nodes),
+            cancel="cs-cluster apply --undo" if can_undo else "",
         )
     )
+
+
+def _why_stalled(cluster: ClusterState, nodes: dict[str, SettingsUse]) -> str:
+    if any(use.turn in AWAY and cluster.states[name] != "dead" for name, use in nodes.items()):
+        return ""  # while one node restarts, the others wait for it, which is no problem
+    return next((use.waits for use in nodes.values() if use.waits), "")
 
 
 def _has_groups(cluster: ClusterState, name: str) -> bool:

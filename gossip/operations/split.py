@@ -10,7 +10,7 @@ The intent is the reservation in group 0's log (`Splitter.reserve`), which its w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit, SplitGroup
@@ -36,16 +36,17 @@ def split_steps(seen: Observation) -> Iterator[Step]:
     if cluster.placement is None:
         return
     reserved = _reservation(seen)
-    records = (cluster.current(name) for name, state in cluster.states.items() if state in LIVING)
-    planned = max((record.planned for record in records if record), key=len, default=[])
-    pending = [
-        firsts for firsts in (reserved, planned) if firsts and (*firsts[:-1],) == cluster.groups.firsts
-    ]
-    if pending:
-        is_lost = reserved is not None and len(reserved) < len(pending[0])
-        yield _pending_step(seen, pending[0], is_lost=is_lost, is_planned=len(planned) >= len(pending[0]))
-    elif cluster.placement.divided and _has_never_served(cluster, route := seen.routes[-1]):
-        yield Step(_record(cluster.groups, 4, f"starting group {route.group}", route.reason))
+    planned = max((record.planned for record in cluster.living.values()), key=len, default=[])
+    # Both list the first partition of each group. The nodes plan what group 0 has reserved.
+    for firsts in (reserved, planned):
+        if not firsts or tuple(firsts[:-1]) != cluster.groups.firsts:
+            continue  # it does not add one group to the current ones
+        is_lost = reserved is not None and len(reserved) < len(firsts)
+        yield _pending_step(seen, firsts, is_lost=is_lost, is_planned=len(planned) >= len(firsts))
+        return
+    newest = seen.routes[-1]
+    if cluster.placement.divided and _has_never_served(cluster, newest):
+        yield Step(_record(cluster.groups, 4, f"starting group {newest.group}", newest.reason))
 
 
 def _reservation(seen: Observation) -> list[int] | None:
@@ -58,15 +59,32 @@ def _reservation(seen: Observation) -> list[int] | None:
 
 
 def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_planned: bool) -> Step:
-    cluster, groups, new = seen.cluster, Groups(tuple(firsts)), len(firsts) - 1
+    """The step of the split that leads to the groups `firsts`. `is_lost`: group 0 lacks its reservation."""
+    cluster = seen.cluster
     assert cluster.placement is not None
-    if is_lost or not is_planned or new >= len(cluster.placement.groups):
-        if not is_lost and cluster.move is not None:
-            return Step(_record(groups, 1, f"waiting until group {cluster.move[0]} has moved"))
+    groups = Groups(tuple(firsts))
+    new = len(firsts) - 1
+    placing = _record(groups, 1, f"placing group {new}")
+    if is_lost:
         # A primary reports a reservation before it commits, so a failover can lose one that nodes act on.
-        action = ReserveSplit(group=0, firsts=firsts) if is_lost else PrepareGroup(firsts=firsts)
-        return Step(_record(groups, 1, f"placing group {new}"), action)
-    source, replicas = seen.routes[_source(groups)], cluster.placement.replicas(new)
+        return Step(placing, ReserveSplit(group=0, firsts=firsts))
+    is_placed = is_planned and new < len(cluster.placement.groups)
+    if not is_placed:
+        if cluster.move is not None:
+            return Step(_record(groups, 1, f"waiting until group {cluster.move[0]} has moved"))
+        return Step(placing, PrepareGroup(firsts=firsts))
+    source = seen.routes[_source(groups)]
+    replicas = cluster.placement.replicas(new)
+    return _loading_step(cluster, groups, source, replicas) or _transfer_step(
+        cluster, groups, source, replicas
+    )
+
+
+def _loading_step(
+    cluster: ClusterState, groups: Groups, source: RouteEntry, replicas: Sequence[str]
+) -> Step | None:
+    """Step 2, or None once the new group has its log and its live workers have loaded its objects."""
+    new = len(groups) - 1
     live = [name for name in replicas if cluster.states.get(name) in LIVING]
     loading = [name for name in live if not _is_prepared(cluster, name, new)]
     text = f"loading group {new}: {len(live) - len(loading)} of {len(replicas)} workers are ready"
@@ -81,8 +99,9 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
         # write-ahead log was ever damaged takes every group that it has no record of for lost.
         is_stuck = bool(absent) or any(row.status == "recovering" for row in logs.values())
         is_unformed = all(row.status in WITHOUT_LOG and row.era < SPLIT_ERA for row in logs.values())
+        has_majority = 2 * len(logs) > len(replicas)
         # While the old group serves these partitions, the new one has no data that a majority could lose.
-        if is_stuck and is_unformed and 2 * len(logs) > len(replicas) and source.state == READY:
+        if is_stuck and is_unformed and has_majority and source.state == READY:
             first = next(iter(logs))
             return Step(_record(groups, 2, text), StartLog(new, logs[first].view), node=first)
     if loading or not has_log:
@@ -90,6 +109,15 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     # A majority opens the log. Until the third replica has joined, one crash would stop the new group.
     if joining := [name for name in live if name not in with_log]:
         return Step(_record(groups, 2, f"waiting until {joining[0]} has the log of group {new}"))
+    return None
+
+
+def _transfer_step(
+    cluster: ClusterState, groups: Groups, source: RouteEntry, replicas: Sequence[str]
+) -> Step:
+    firsts = list(groups.firsts)
+    new = len(groups) - 1
+    live = [name for name in replicas if cluster.states.get(name) in LIVING]
     problem = _source_problem(cluster, source)
     endpoints = [worker.endpoint for name in live if (worker := cluster.worker(name, new))]
     return Step(

@@ -121,6 +121,7 @@ class Peering:
             return True
         sender = handshake.read(announced)
         if peer in self._handshakes and not published:
+            # Another process is at the peer's address, as when a replaced machine comes back.
             known = self._duplicates.get(peer)
             first_at = known.first_at if known is not None and known.sender == sender else now
             self._duplicates[peer] = _Duplicate(sender, first_at, now)
@@ -176,10 +177,12 @@ class Peering:
     def compare_secret(self, peer: str, fits: bool, file: str) -> bool:
         """Record whether a peer accepts this node's secret, from `file`. Returns whether that changed."""
         before = self._refused.get(peer)
-        if fits and before is not None and before.at == inf:
-            del self._refused[peer]
-            return True
-        if fits or (before is not None and before.at == inf):
+        had_other_secret = before is not None and before.at == inf
+        if fits:
+            if had_other_secret:
+                del self._refused[peer]
+            return had_other_secret
+        if had_other_secret:
             return False
         text = (
             f"Node {peer} has a different cluster secret from node {self.identity.node}, so they cannot "
@@ -191,8 +194,8 @@ class Peering:
 
     def differs(self, heartbeat: Heartbeat) -> bool:
         """Whether a member of this cluster has different settings, which an Introduction can pinpoint."""
-        own, names = self.identity, self.identity.names
-        is_member = (heartbeat.cluster, heartbeat.node in names) == (own.cluster, True)
+        own = self.identity
+        is_member = heartbeat.cluster == own.cluster and heartbeat.node in own.names
         return is_member and heartbeat.digest != own.digest
 
     def introduced(self, peer: str, introduction: Introduction) -> None:
@@ -280,7 +283,8 @@ class Peering:
         return f"Node {peer} sends heartbeats with {fault}, and is ignored. Restart it." if fault else ""
 
     def _differing(self, peer: str) -> list[str]:
-        theirs, own = self._sections.get(peer), self.identity.sections
+        theirs = self._sections.get(peer)
+        own = self.identity.sections
         if theirs is None:
             return []
         return sorted(name for name in {*theirs, *own} if theirs.get(name) != own.get(name))[:16]

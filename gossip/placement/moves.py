@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from math import ceil
 
 from gossip.consensus.protocol import ReplicaNodes
 
@@ -34,8 +35,13 @@ def next_move(
     """
     held = Counter(dict.fromkeys(nodes, 0))
     held.update(name for present in groups for name in present if name in held)
-    move = _repair(groups, nodes, able, held) or (_spread(groups, nodes, able, held) if even else None)
-    return move and (move[0], _with_primary_first(groups, move[0], move[1], nodes))
+    move = _repair(groups, nodes, able, held)
+    if move is None and even:
+        move = _spread(groups, nodes, able, held)
+    if move is None:
+        return None
+    group, targets = move
+    return group, _with_primary_first(groups, group, targets, nodes)
 
 
 def all_moves(
@@ -75,7 +81,8 @@ def _spread(
     recipients = [name for name in nodes if name in able]
     if len(nodes) < REPLICAS or not recipients:
         return None
-    recipient, donor = min(recipients, key=held.__getitem__), max(nodes, key=held.__getitem__)
+    recipient = min(recipients, key=held.__getitem__)
+    donor = max(nodes, key=held.__getitem__)
     if held[donor] - held[recipient] < 2:
         return None
     for group, present in enumerate(groups):
@@ -89,7 +96,9 @@ def _with_primary_first(
 ) -> ReplicaNodes:
     """Order the chosen nodes so that the first, the primary, does not lead more than its share of groups."""
     leads = Counter(present[0] for other, present in enumerate(groups) if other != group)
-    if chosen[0] == groups[group][0] and leads[chosen[0]] < -(-len(groups) // len(nodes)):
+    fair_share = ceil(len(groups) / len(nodes))
+    keeps_primary = chosen[0] == groups[group][0]
+    if keeps_primary and leads[chosen[0]] < fair_share:
         return chosen
     leader = min(chosen, key=leads.__getitem__)
     return (leader, *(name for name in chosen if name != leader))

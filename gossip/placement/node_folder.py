@@ -140,7 +140,8 @@ def stored_placement(folder: Path) -> Placement | None:
     if document is None:
         return None
     try:
-        cluster, rows = str(document["cluster"]), document["groups"]
+        cluster = str(document["cluster"])
+        rows = document["groups"]
         cluster_id = document["id"] if document["format"] != 1 else id_without_one(cluster, rows)
         later = document.get("since", ()), str(document.get("digest", "")), bool(document.get("even"))
         return from_rows(cluster, str(cluster_id), rows, *later, int(document.get("divided", 0)))

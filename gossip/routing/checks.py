@@ -131,13 +131,16 @@ class Checks:
         }
         last = _CpuSample(now, self._probes.idle_cpu_s(), {pid: self._probes.cpu_wait(pid) for pid in groups})
         self._samples.append(last)
-        first, before, self.starved = self._samples[0], self.starved, {}
+        first = self._samples[0]
+        before = self.starved
+        self.starved = {}
         for pid, group in groups.items():
             waits = [sample.waits[pid] for sample in self._samples if pid in sample.waits]
             if len(waits) == CPU_SAMPLES:
                 waiting = (waits[-1][0] - waits[0][0]) / (now - first.at)
                 suspended = sum(is_suspended for _, is_suspended in waits) / CPU_SAMPLES
-                if waiting + suspended >= (RECOVERED_SHARE if group in before else STARVED_SHARE):
+                threshold = RECOVERED_SHARE if group in before else STARVED_SHARE
+                if waiting + suspended >= threshold:
                     self.starved[group] = suspended > waiting
         if self.starved:
             return "starved"

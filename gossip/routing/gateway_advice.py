@@ -59,9 +59,11 @@ def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
         if refused:
             return f"nodes {node} and {', '.join(refused)} refuse each other: see `cs-cluster status`"
         return f"node {node} is cut off from the majority: it receives nothing from {', '.join(away)}"
-    others = [unreached for name in cluster.states if name != node and (unreached := _missing(cluster, name))]
-    better = sum(any(theirs < set(missing) for theirs in gateways) for gateways in others)
-    if better and 2 * better >= len(others):
+    reports = [_missing(cluster, name) for name in cluster.states if name != node]
+    others = [gateways for gateways in reports if gateways]
+    # A node is better if one of its gateways reaches all groups that this one does, and more.
+    better = [gateways for gateways in others if any(theirs < set(missing) for theirs in gateways)]
+    if better and 2 * len(better) >= len(others):
         groups = ", ".join(map(str, sorted(missing)))
         return f"node {node} cannot reach the workers of partition groups {groups}, but other nodes can"
     return ""
@@ -77,5 +79,5 @@ def _have_exited(cluster: ClusterState, away: list[str]) -> bool:
 
 def _missing(cluster: ClusterState, node: str) -> list[set[int]]:
     """What each gateway of a node does not reach."""
-    record = cluster.current(node) if cluster.states[node] in LIVING else None
+    record = cluster.living.get(node)
     return [set(row.missing) for row in record.gateways] if record else []

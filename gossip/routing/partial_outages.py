@@ -23,7 +23,7 @@ from itertools import chain
 
 from msgspec import Struct
 
-from connserver.cluster.messages import NodeRecord, RouteEntry
+from connserver.cluster.messages import CheckResults, NodeRecord, RouteEntry
 from connserver.cluster.states import LIVING
 from connserver.limits import RECORD_TEXT_CHARS
 from connserver.util.backoff import Backoff
@@ -86,22 +86,21 @@ class Links:
     def update(self, cluster: ClusterState, now: float) -> bool:
         """Returns whether `cuts` has changed."""
         self._since = {cut: self._since.get(cut, now) for cut in _down(cluster)}
-        before, self.cuts = (
-            self.cuts,
-            tuple(cut for cut, at in self._since.items() if now - at >= self._cut_after_s),
-        )
+        before = self.cuts
+        self.cuts = tuple(cut for cut, at in self._since.items() if now - at >= self._cut_after_s)
         return self.cuts != before
 
     def moves(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> dict[int, str]:
         """The groups that this node must hand over now, and the node that takes each."""
         if not cluster.cuts or now < self._move_at:
             return {}
-        handoffs = {
-            group: ready[0]
-            for group, targets in misplaced(cluster, routes).items()
-            if routes[group].node == cluster.node
-            and (ready := [name for name in targets if cluster.can_lead(name, group)])
-        }
+        handoffs = {}
+        for group, targets in misplaced(cluster, routes).items():
+            if routes[group].node != cluster.node:
+                continue
+            ready = [name for name in targets if cluster.can_lead(name, group)]
+            if ready:
+                handoffs[group] = ready[0]
         if handoffs:
             self._moves = 1 if now - self._move_at >= BACKOFF_RESET_S else self._moves + 1
             self._move_at = now + MOVE_BACKOFF_S.delay(self._moves)
@@ -128,52 +127,92 @@ class Impairments:
         if not self.checks.update(cluster, routes, now, offers_cpu=Lack.CPU not in self._moved.values()):
             return {}
         self._update_moved(cluster, routes, now)
-        before, self._moves, handoffs = self._moves, {}, {}
+        before = self._moves
+        self._moves = {}  # a move whose reason has ended is forgotten, and so waits WORSE_FOR_S again
+        handoffs = {}
         for entry in routes:
-            if entry.node == cluster.node and (better := self._better_node(cluster, entry)):
-                target, cause = better
-                move = self._moves[entry.group] = before.get(entry.group, _Move(cause, now + WORSE_FOR_S))
-                if now >= move.due:
-                    handoffs[entry.group] = target
-                    move.cause, move.attempts = cause, move.attempts + 1
-                    if cause is not Lack.CPU or move.attempts % DRAIN_ATTEMPTS == 0:
-                        move.due = now + MOVE_BACKOFF_S.delay(move.attempts)
+            if entry.node != cluster.node:
+                continue
+            better = self._better_node(cluster, entry)
+            if better is None:
+                continue
+            target, cause = better
+            move = before.get(entry.group, _Move(cause, now + WORSE_FOR_S))
+            self._moves[entry.group] = move
+            if now < move.due:
+                continue
+            handoffs[entry.group] = target
+            move.cause = cause
+            move.attempts += 1
+            extends_drain = cause is Lack.CPU and move.attempts % DRAIN_ATTEMPTS != 0
+            if not extends_drain:
+                move.due = now + MOVE_BACKOFF_S.delay(move.attempts)
         return handoffs
 
     def _better_node(self, cluster: ClusterState, entry: RouteEntry) -> tuple[str, Lack] | None:
         """The best backup's node and its main advantage, if the primary suffers from not having that."""
-        group, checks, worker = entry.group, self.checks, cluster.worker(entry.node, entry.group)
-        symptoms = Lack(
-            Lack.PORTS * (group in checks.disconnected)
-            | Lack.STORAGE * (worker is not None and worker.storage == "down")
-            | Lack.CPU * (group in checks.starved)
-        )
-        if not symptoms or not (own := symptoms & (_lacks(cluster, entry.node, group) | Lack.CPU)):
+        group = entry.group
+        symptoms = self._symptoms(cluster, entry)
+        if not symptoms:
+            return None
+        # Trouble with ports or storage counts only if the tests blame this node. Starvation always counts.
+        own = symptoms & (_lacks(cluster, entry.node, group) | Lack.CPU)
+        if not own:
             return None
         candidates = {}
         for name in entry.replicas:
-            results = cluster.checks.get(name)
-            if results and name not in (entry.node, *cluster.cut_from) and cluster.can_lead(name, group):
-                # Load never suspends a worker, so a busy machine is better for one that is suspended.
-                has_cpu = results.cpu == "spare" or (results.cpu == "busy" and checks.starved.get(group))
-                unproven = Lack.STORAGE * (not results.reaches_storage) | Lack.CPU * (not has_cpu)
-                candidates[name] = _lacks(cluster, name, group) | (own & unproven)
+            if name == entry.node or name in cluster.cut_from:
+                continue
+            if name in cluster.checks and cluster.can_lead(name, group):
+                # A backup is presumed to share the primary's problems, unless its tests show otherwise.
+                presumed = own & self._unproven(cluster.checks[name], group)
+                candidates[name] = _lacks(cluster, name, group) | presumed
         best = min(candidates.values(), default=own)
+        if best >= own:
+            return None
         targets = [name for name, lacks in candidates.items() if lacks == best]
-        return (targets[group % len(targets)], max(own & ~best)) if best < own else None
+        main_advantage = max(own & ~best)
+        return targets[group % len(targets)], main_advantage  # equally good nodes share the groups
+
+    def _symptoms(self, cluster: ClusterState, entry: RouteEntry) -> Lack:
+        """What the group's primary, which is on this node, suffers from."""
+        symptoms = Lack.NOTHING
+        if entry.group in self.checks.disconnected:
+            symptoms |= Lack.PORTS
+        worker = cluster.worker(entry.node, entry.group)
+        if worker is not None and worker.storage == "down":
+            symptoms |= Lack.STORAGE
+        if entry.group in self.checks.starved:
+            symptoms |= Lack.CPU
+        return symptoms
+
+    def _unproven(self, results: CheckResults, group: int) -> Lack:
+        """What the tests of a backup's node do not show it to have."""
+        unproven = Lack.NOTHING
+        if not results.reaches_storage:
+            unproven |= Lack.STORAGE
+        # Load never suspends a worker, so a busy machine is better for one that is suspended.
+        is_suspended = self.checks.starved.get(group, False)
+        has_cpu = results.cpu == "spare" or (results.cpu == "busy" and is_suspended)
+        if not has_cpu:
+            unproven |= Lack.CPU
+        return unproven
 
     def _update_moved(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
         if cluster.has_starved_worker:
             self._starved_at = now
         remembered = Lack.CPU if now - self._starved_at < STARVED_MEMORY_S else Lack.NOTHING
         tried = self._moved | {group: move.cause for group, move in self._moves.items() if move.attempts}
-        self._moved = {
-            entry.group: tried[entry.group]
-            for entry in routes
-            if entry.group in tried
-            and tried[entry.group] in _lacks(cluster, cluster.node, entry.group) | remembered
-            and (entry.node != cluster.node or entry.state != READY or entry.group in self._moves)
-        }
+        self._moved = {}
+        for entry in routes:
+            if entry.group not in tried:
+                continue
+            is_served_here = entry.node == cluster.node and entry.state == READY
+            if is_served_here and entry.group not in self._moves:
+                continue  # the group has stayed or come back, and has no reason to move
+            lasting_causes = _lacks(cluster, cluster.node, entry.group) | remembered
+            if tried[entry.group] in lasting_causes:
+                self._moved[entry.group] = tried[entry.group]
 
     def alerts(self, node: str, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
         """Say which primaries have left this node and why, for as long as the cause lasts."""
@@ -194,8 +233,12 @@ def _lacks(cluster: ClusterState, node: str, group: int) -> Lack:
     links = [(name, to) for name, results in checks.items() for each, to in results.blocked if each == group]
     outgoing, incoming = Counter(name for name, _ in links), Counter(to for _, to in links)
     blamed = {name if outgoing[name] > incoming[to] else to for name, to in links}
-    lacks_storage = node in checks and checks[node].reaches_storage is False
-    return Lack(Lack.PORTS * (node in blamed) | Lack.STORAGE * lacks_storage)
+    lacks = Lack.NOTHING
+    if node in blamed:
+        lacks |= Lack.PORTS
+    if node in checks and checks[node].reaches_storage is False:
+        lacks |= Lack.STORAGE
+    return lacks
 
 
 def _down(cluster: ClusterState) -> Iterable[Cut]:
@@ -234,6 +277,10 @@ def _connected(cluster: ClusterState, primaries: Mapping[str, int]) -> set[str]:
     """A set of nodes that all reach each other, chosen so that few primaries have to move."""
     left = {name for name, state in cluster.states.items() if state in LIVING}
     order = {name: index for index, name in enumerate(cluster.states)}
-    while count := {name: len(cut) for name in left if (cut := cluster.cut_from.get(name, set()) & left)}:
-        left.remove(min(count, key=lambda name: (primaries.get(name, 0) / count[name], -order[name])))
-    return left
+    while True:
+        cuts = {name: len(cluster.cut_from.get(name, set()) & left) for name in left}
+        affected = [name for name in left if cuts[name]]
+        if not affected:
+            return left
+        # Drop the node that costs the fewest primaries for each cut that goes with it.
+        left.remove(min(affected, key=lambda name: (primaries.get(name, 0) / cuts[name], -order[name])))

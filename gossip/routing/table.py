@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from connserver.cluster.messages import GroupPosition, RouteEntry
-from connserver.cluster.states import ABLE, FORMING, LIVING, GroupStateName
+from connserver.cluster.states import ABLE, FORMING, GroupStateName
 from connserver.errors import BLOCK_PLUGIN
 from connserver.protocol.ids import (
     PARTITIONS,
@@ -35,7 +35,7 @@ UNAVAILABLE: Final = "unavailable"
 FIRST_POSITION = (1, 0)
 """Era and view of a group whose replicas have not been reported yet."""
 RECOVERING: Final = "recovering"
-"""Replica statuses: without a log (a first start or an undetected lost disk), and known to have lost it."""
+"""The status of a replica that knows that it has lost its log."""
 SERVING: Final = "serving"
 """State of a worker with a grant."""
 TARGET_CHARS = 300
@@ -46,7 +46,9 @@ def table(cluster: ClusterState) -> list[RouteEntry]:
     """One entry per partition group, in order."""
     known: dict[int, dict[str, GroupPosition]] = {group: {} for group in cluster.groups}
     for name, record in cluster.records.items():
-        for row in record.positions if not record.refusal else ():
+        if record.refusal:
+            continue
+        for row in record.positions:
             if row.group in known:
                 known[row.group][name] = row
     placed = cluster.placement.groups if cluster.placement else ()
@@ -81,9 +83,8 @@ def _entry(
             reason=cluster.waiting,
         )
     replicas = cluster.placement.replicas(group)
-    rows = {
-        name: row for name, row in rows.items() if name in replicas
-    }  # without learners and former members
+    # Learners and former members report positions too.
+    rows = {name: row for name, row in rows.items() if name in replicas}
     able = [(row.era, row.view) for row in rows.values() if row.status in ABLE]
     era, view = max(able, default=FIRST_POSITION)
     node = cluster.placement.primary(group, view)
@@ -115,17 +116,19 @@ def _condition(
     assert cluster.placement is not None
     replicas = cluster.placement.replicas(group)
     needed = len(replicas) // 2 + 1
-    if len(replicas) - len(away) < needed and cluster.is_isolated:
-        return UNAVAILABLE, f"node {cluster.node} is isolated; other nodes may serve group {group}"
     if len(replicas) - len(away) < needed:
+        if cluster.is_isolated:
+            return UNAVAILABLE, f"node {cluster.node} is isolated; other nodes may serve group {group}"
         return UNAVAILABLE, f"group {group} needs {needed} of its nodes: {'; '.join(away.values())}"
-    problems = [row.problem for name, row in rows.items() if row.problem and name not in away]
-    able = [name for name, row in rows.items() if row.status in ABLE and name not in away]
-    if problems and len(able) < needed:
-        return UNAVAILABLE, problems[0]
-    lost = [name for name, row in rows.items() if row.status == RECOVERING and name not in away]
-    if lost and away and len(able) < needed:
-        return UNAVAILABLE, _without_log(group, lost, away)
+    present = {name: row for name, row in rows.items() if name not in away}
+    able = [name for name, row in present.items() if row.status in ABLE]
+    if len(able) < needed:  # enough nodes run, but too few of them have the log
+        problems = [row.problem for row in present.values() if row.problem]
+        if problems:
+            return UNAVAILABLE, problems[0]
+        lost = [name for name, row in present.items() if row.status == RECOVERING]
+        if lost and away:
+            return UNAVAILABLE, _without_log(group, lost, away)
     if rows and not able and all(row.status in FORMING for row in rows.values()):
         missing = "; ".join(away.values()) or "the replicas are forming the group"
         return STARTING, f"the first start of group {group} needs all its nodes: {missing}"
@@ -138,8 +141,9 @@ def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPositi
     """Return the positions of a group's replicas by node, as far as live nodes have reported them."""
     by_node = {}
     for name in entry.replicas:
-        record = cluster.current(name) if cluster.states.get(name) in LIVING else None
-        for row in record.positions if record else ():
+        if name not in cluster.living:
+            continue
+        for row in cluster.living[name].positions:
             if row.group == entry.group:
                 by_node[name] = row
     return by_node
@@ -156,7 +160,8 @@ def move_condition(cluster: ClusterState, entry: RouteEntry) -> str:
 
 def _without_log(group: int, lost: list[str], away: dict[str, str]) -> str:
     """The reason if a disk was lost while another node is down, so that there is no majority."""
-    names, their = " and ".join(lost), "its log" if len(lost) == 1 else "their logs"
+    names = " and ".join(lost)
+    their = "its log" if len(lost) == 1 else "their logs"
     return (
         f"{names} lost {their}, and all other replicas of group {group} are needed to restore it: "
         f"{'; '.join(away.values())}; if a disk is lost there as well, see `cs-cluster recover {group}`"
@@ -202,7 +207,7 @@ def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[Gro
         return STARTING, f"{name} is not attached: {process.reason}"
     if process and process.state in DOWN:
         return STARTING, f"{name} is not attached: its process is in state {process.state}"
-    if cluster.states[node] not in LIVING or cluster.current(node) is None:
+    if node not in cluster.living:
         return (
             STARTING,
             f"node {node}, primary of group {group}, has just started and has not reported its workers yet",

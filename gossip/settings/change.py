@@ -68,7 +68,7 @@ class SettingsChange:
         is_outdated = self.tracker.is_outdated or self._node in local.reports.outdated
         named = self.tracker.named or cluster.states
         newest = self.tracker.in_force.digest
-        is_other_turn = self.rollout.update(
+        has_new_phase = self.rollout.update(
             cluster, routes, newest, named, is_outdated=is_outdated, task=local.reports.task, now=now
         )
         for group in self.rollout.to_move(routes, now):
@@ -77,19 +77,31 @@ class SettingsChange:
             else:
                 local.request_group(group, now)
         effects = self.store()
-        is_free = cluster.placement is not None and not cluster.placement.groups_of(self._node)
-        has_turn = self.rollout.phase is RestartPhase.RESTARTING
-        may_restart = has_turn and confirms_restart(cluster, routes, self._archive)
-        if (may_restart and self.rollout.must_restart(routes, now)) or (
-            self.tracker.known.is_removed and is_free
-        ):
-            effects += [SendLocal(local.supervisor, RestartNode(self._node))] if local.supervisor else []
-        return is_other_turn or bool(effects), effects
+        is_restart_due = self._begin_restart(cluster, routes, now)
+        must_stop = is_restart_due or self._has_left(cluster)
+        if must_stop and local.supervisor:
+            effects.append(SendLocal(local.supervisor, RestartNode(self._node)))
+        return has_new_phase or bool(effects), effects
+
+    def _begin_restart(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> bool:
+        """Return whether to restart for new settings now. The rollout records that as an attempt."""
+        if self.rollout.phase is not RestartPhase.RESTARTING:
+            return False
+        if not confirms_restart(cluster, routes, self._archive):
+            return False
+        return self.rollout.must_restart(routes, now)
+
+    def _has_left(self, cluster: ClusterState) -> bool:
+        """Whether this node was removed, and all its groups have moved to others."""
+        if not self.tracker.known.is_removed or cluster.placement is None:
+            return False
+        return not cluster.placement.groups_of(self._node)
 
     def store(self) -> list[NodeEffect]:
         """Return effects that store any changes. They must precede every message that reveals those
         changes."""
-        known, led = self.tracker.known, tuple(sorted(self.rollout.led))
+        known = self.tracker.known
+        led = tuple(sorted(self.rollout.led))
         if known.led != led:
             known = replace(known, led=led)
         if known == self._stored:
@@ -112,16 +124,15 @@ class SettingsChange:
     def alerts(self, cluster: ClusterState) -> Iterable[Alert]:
         """Alerts for a cluster.toml that has not been applied, and for a stalled rollout."""
         yield from self.tracker.alerts(cluster)
-        newest, uses = (
-            self.tracker.in_force.digest,
-            {name: cluster.settings_of(name) for name in cluster.states},
-        )
+        newest = self.tracker.in_force.digest
+        uses = {name: cluster.settings_of(name) for name in cluster.states}
         waiting = [
             name
             for name, use in uses.items()
             if use and use.running != newest and use.turn != RestartPhase.FAILED.value
         ]
-        if self.rollout.reason and self.tracker.is_outdated and waiting[:1] == [self._node]:
+        speaks_for_all = waiting[:1] == [self._node]
+        if self.rollout.reason and self.tracker.is_outdated and speaks_for_all:
             text = (
                 f"The new settings have not been applied on {listed(waiting)}, because "
                 f"{self.rollout.reason}. If these settings are the cause, correct cluster.toml and run "

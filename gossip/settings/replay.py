@@ -27,10 +27,10 @@ class Replays:
         before, self._targets = self._targets, {}
         self.behind = set()
         replaying: dict[str, str] = {}
-        for name, state in cluster.states.items():
-            record = cluster.current(name) if state == "alive" else None
-            for row in record.positions if record else ():
-                if not row.ready or (worker := cluster.worker(name, row.group)) is None:
+        for name, record in cluster.alive.items():
+            for row in record.positions:
+                worker = cluster.worker(name, row.group)
+                if not row.ready or worker is None:
                     continue
                 era, commit = cluster.commits[row.group]
                 key = name, row.group, worker.pid, era

@@ -56,7 +56,6 @@ class RestartPhase(Enum):
     RESTARTING = "turn"
     RETURNING = "returns"
     UPGRADING = UPGRADE_TURN
-    """Earlier releases do not know this value, and wait as they do for any phase but NONE and REQUESTED."""
     FAILED = "failed"
     """The node could not start with the active settings, and is using the previous ones."""
 
@@ -113,7 +112,7 @@ class Rollout:
         `task` is the one that runs on this host.
         """
         before = self.phase
-        claim = task if task is not None and is_restarting_host(task) and before.value not in AWAY else None
+        claim = self._effective_claim(task)
         if self.is_for_upgrade != (claim is not None):
             # Peers that have acknowledged an earlier request may not have seen the claim.
             self.is_for_upgrade = claim is not None
@@ -127,9 +126,17 @@ class Rollout:
             self._advance_settings(cluster, routes, newest, named, is_outdated=is_outdated, now=now)
         return self.phase is not before
 
+    def _effective_claim(self, task: OperationRecord | None) -> OperationRecord | None:
+        if task is None or not is_restarting_host(task):
+            return None
+        if self.phase.value in AWAY:
+            return None  # a restart for new settings has begun, and must end first
+        return task
+
     def _advance_upgrade(self, cluster: ClusterState, claim: OperationRecord) -> None:
         replaying = self._replays.update(cluster)
         if claim.step > UPGRADE_CLAIMS:
+            # The host has its turn already, and keeps it until this node has caught up.
             self.reason = unready_reason(cluster, self._node) or replaying.get(self._node, "")
             is_away = claim.step == UPGRADE_RESTARTS or self.reason
             self._enter(RestartPhase.UPGRADING if is_away else RestartPhase.NONE)
@@ -157,16 +164,13 @@ class Rollout:
         replaying = self._replays.update(cluster)
         others = [name for name in self._peers(cluster) if name in named]
         self._excused = {name: self._excused_groups(cluster, name, newest) for name in self._peers(cluster)}
-        blockers = (
-            restart_blocker(cluster, name, newest, excused, is_named=name in named)
-            or self._replays.reason(name, excused)
-            for name, excused in self._excused.items()
-        )
-        self.reason = next(filter(None, blockers), "") or _upgrade_in_progress(cluster)
-        self.reason = self.reason or (restart_risk(cluster, routes) if is_outdated else "")
+        self.reason = self._peer_blocker(cluster, newest, named) or _upgrade_in_progress(cluster)
+        if is_outdated and not self.reason:
+            self.reason = restart_risk(cluster, routes)
         if self.phase is RestartPhase.RESTARTING and now - self._begun_at >= RESTART_TIMEOUT_S:
             self.reason = "other nodes do not serve its groups, or its supervisor does not restart it"
         if not is_outdated or self.reason:
+            # No restart now. Give up any turn, and take back the groups that were handed off for it.
             if self.phase in (RestartPhase.REQUESTED, RestartPhase.RESTARTING):
                 self._enter(RestartPhase.RETURNING if self.led else RestartPhase.NONE)
             if self.phase is RestartPhase.RETURNING and self._node not in replaying:
@@ -178,7 +182,16 @@ class Rollout:
             self._begun_at = now
             self.led |= {*self._leads(routes)}
 
+    def _peer_blocker(self, cluster: ClusterState, newest: str, named: Collection[str]) -> str:
+        for name, excused in self._excused.items():
+            if blocker := restart_blocker(cluster, name, newest, excused, is_named=name in named):
+                return blocker
+            if replay := self._replays.reason(name, excused):
+                return replay
+        return ""
+
     def _excused_groups(self, cluster: ClusterState, peer: str, newest: str) -> set[int]:
+        """The groups whose workers on a peer need not be ready, since both nodes crash with old settings."""
         use = cluster.settings_of(peer)
         if use is None or use.running == newest:  # the new settings may be what crashes it
             return set()
@@ -205,14 +218,14 @@ class Rollout:
 
     def must_restart(self, routes: Sequence[RouteEntry], now: float) -> bool:
         """Whether the supervisor must restart this node now, because the others serve its groups."""
-        rows = [row for row in self._shared(routes) if row.group in self.led]
-        is_served = all(row.state == READY and row.node != self._node for row in rows)
-        is_served &= not self._leads(routes)
-        if (
-            self.phase is not RestartPhase.RESTARTING
-            or not is_served
-            or now - self._restarted_at < RETRY_INTERVAL_S
-        ):
+        if self.phase is not RestartPhase.RESTARTING:
+            return False
+        if now - self._restarted_at < RETRY_INTERVAL_S:
+            return False  # the supervisor has just been asked
+        if self._leads(routes):
+            return False
+        handed_off = [row for row in self._shared(routes) if row.group in self.led]
+        if not all(row.state == READY and row.node != self._node for row in handed_off):
             return False
         self._restarted_at = now
         return True
@@ -221,8 +234,8 @@ class Rollout:
         return [name for name in cluster.states if name != self._node]
 
     def _return(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
-        own = cluster.current(self._node)
-        self._servable = {row.group for row in own.positions if row.ready} if own is not None else set()
+        """End the phase RETURNING once this node leads its groups again, or has waited long enough."""
+        self._servable = _ready_groups(cluster.current(self._node))
         if unready_reason(cluster, self._node):
             self._complete_at = None
             return
@@ -247,18 +260,14 @@ class Rollout:
 
     def _is_acknowledged(self, cluster: ClusterState, others: Iterable[str]) -> bool:
         """Whether this node has requested the turn, and all these nodes let it go first."""
-        return (
-            self.phase is RestartPhase.REQUESTED
-            and self._is_request_published(cluster)
-            and all(self._yields(cluster, name) for name in others)
-        )
-
-    def _is_request_published(self, cluster: ClusterState) -> bool:
-        """Whether this node's record shows its request yet."""
-        record = cluster.current(self._node)
-        if self._request is None and _phase_of(record) == RestartPhase.REQUESTED.value and record is not None:
+        if self.phase is not RestartPhase.REQUESTED:
+            return False
+        if self._request is None:
+            record = cluster.current(self._node)
+            if record is None or _phase_of(record) != RestartPhase.REQUESTED.value:
+                return False  # this node's record does not show the request yet
             self._request = record.incarnation, record.version
-        return self._request is not None
+        return all(self._yields(cluster, name) for name in others)
 
     def _yields(self, cluster: ClusterState, name: str) -> bool:
         """Whether another node has seen this node's request and will not go first."""
@@ -268,17 +277,21 @@ class Rollout:
             return True
         seen_own, seen_theirs = self._known.get(name, ((0, 0), (0, 0)))
         record = cluster.current(name)
-        if record is None or seen_own < self._request or (record.incarnation, record.version) < seen_theirs:
-            return False
-        names = [*cluster.states]
-        is_first = names.index(self._node) < names.index(name)
-        if (phase := _phase_of(record)) == RestartPhase.REQUESTED.value:
-            return is_first
+        if record is None or seen_own < self._request:
+            return False  # it has not seen the request
+        if (record.incarnation, record.version) < seen_theirs:
+            return False  # it has a newer record, which may show a request of its own
+        phase = _phase_of(record)
+        if phase == RestartPhase.REQUESTED.value:
+            names = [*cluster.states]
+            return names.index(self._node) < names.index(name)
         return phase in (RestartPhase.NONE.value, RestartPhase.FAILED.value)
 
     def _enter(self, phase: RestartPhase) -> None:
         if phase is not self.phase:
-            self.phase, self._request, self._complete_at = phase, None, None
+            self.phase = phase
+            self._request = None
+            self._complete_at = None
 
 
 def restart_blocker(
@@ -293,21 +306,36 @@ def restart_blocker(
     """
     if not is_named and cluster.states[name] not in LIVING:
         return ""
-    phase, record = _phase_of(cluster.records.get(name)), cluster.current(name)
-    may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may be restarting by now
-    if phase == RestartPhase.FAILED.value and is_named:
-        return f"node {name} could not start with them, and is using the previous ones"
-    if phase == RestartPhase.UPGRADING.value and is_named:
-        return f"node {name} is being upgraded"
-    if may_be_away and is_named:
-        return f"node {name} is restarting with different settings"
+    if is_named and (blocker := _phase_blocker(cluster, name)):
+        return blocker
+    record = cluster.current(name)
     if record is not None and record.settings is not None and record.settings.running == newest:
-        return unready_reason(cluster, name)
+        return unready_reason(cluster, name)  # the new settings must work there before another node gets them
     if cluster.placement is None:
         return ""
-    own = cluster.current(cluster.node)
-    useful = {row.group for row in own.positions if row.ready} if own is not None else set()
-    return _unready_replica(cluster, name, useful.difference(excused) & cluster.placement.groups_of(name))
+    # A restart takes nothing from the groups that this node cannot serve anyway.
+    at_stake = _ready_groups(cluster.current(cluster.node)).difference(excused)
+    return _unready_replica(cluster, name, at_stake & cluster.placement.groups_of(name))
+
+
+def _phase_blocker(cluster: ClusterState, name: str) -> str:
+    phase = _phase_of(cluster.records.get(name))
+    if phase == RestartPhase.FAILED.value:
+        return f"node {name} could not start with them, and is using the previous ones"
+    if phase == RestartPhase.UPGRADING.value:
+        return f"node {name} is being upgraded"
+    # A node that has fallen silent after its request may be restarting by now.
+    may_have_begun = bool(phase) and cluster.states[name] != "alive"
+    if phase in AWAY or may_have_begun:
+        return f"node {name} is restarting with different settings"
+    return ""
+
+
+def _ready_groups(record: NodeRecord | None) -> set[int]:
+    """The groups that a node could serve."""
+    if record is None:
+        return set()
+    return {row.group for row in record.positions if row.ready}
 
 
 def unready_reason(cluster: ClusterState, name: str) -> str:
@@ -318,19 +346,19 @@ def unready_reason(cluster: ClusterState, name: str) -> str:
         if row.state != "ready" and row.role != "worker":
             return f"{row.name} is {row.state}" + (f": {row.reason}" if row.reason else "")
     groups = cluster.placement.groups_of(name) if cluster.placement else frozenset()
-    records = [cluster.current(each) for each, state in cluster.states.items() if state == "alive"]
-    able = {row.group for record in records if record for row in record.positions if row.ready}
-    return _unready_replica(cluster, name, groups & able) or (
-        "" if rows else f"the processes of {name} are not known yet"
-    )
+    servable = {group for record in cluster.alive.values() for group in _ready_groups(record)}
+    if reason := _unready_replica(cluster, name, groups & servable):
+        return reason
+    return "" if rows else f"the processes of {name} are not known yet"
 
 
 def _unready_replica(cluster: ClusterState, name: str, groups: Collection[int]) -> str:
     """Why a node could not serve one of these groups, or ""."""
-    record = cluster.current(name) if cluster.states[name] == "alive" else None
-    if record is None:
-        return (absence(cluster, name) or f"node {name} is {cluster.states[name]}") if groups else ""
-    lacking = sorted({*groups} - {row.group for row in record.positions if row.ready})
+    if not groups:
+        return ""
+    if name not in cluster.alive:
+        return absence(cluster, name) or f"node {name} is {cluster.states[name]}"
+    lacking = sorted({*groups} - _ready_groups(cluster.alive[name]))
     return f"the replica of group {lacking[0]} on {name} is not up to date" if lacking else ""
 
 
@@ -355,8 +383,10 @@ def _upgrade_blocker(cluster: ClusterState, name: str) -> str:
 
 def _claim_of(cluster: ClusterState, name: str) -> str:
     """The subject of the upgrade for which a live node's host claims the turn, or ""."""
-    record = cluster.current(name) if cluster.states[name] in LIVING else None
-    return record.task.subject if record and record.task and is_restarting_host(record.task) else ""
+    record = cluster.living.get(name)
+    if record is None or record.task is None:
+        return ""
+    return record.task.subject if is_restarting_host(record.task) else ""
 
 
 def absence(cluster: ClusterState, name: str) -> str:

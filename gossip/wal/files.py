@@ -104,7 +104,8 @@ class WalFiles:
         paths = _segments(self.folder)
         self._refuse_formats(paths)
         restored = restore((number, _bytes_of(path)) for number, path in paths)
-        node, damage = restored.node, list(restored.damage)
+        node = restored.node
+        damage = list(restored.damage)
         self._format = restored.last_format
         self._next_format = max(self._next_format, self._format)
         self._refuse_others(node.boot, boot)
@@ -113,7 +114,7 @@ class WalFiles:
         unfinished = (self.folder / UNFINISHED).exists()
         if unfinished:
             damage.append("an earlier start was interrupted while it moved a damaged log away")
-        elif node.boot and not node.boot.power and node.boot.boot_id != boot.boot_id and not clean:
+        elif not clean and _has_lost_page_cache(node.boot, boot):
             damage.append("the machine went down without a clean stop in durability mode `process`")
         if len(damage) > len(restored.damage):
             knew_all = not (unfinished or node.damaged)
@@ -223,7 +224,9 @@ class WalFiles:
 
     def _write_records(self, records: Sequence[Record]) -> int:
         """Encode and write records, and return their size in bytes."""
-        parts, size, before = [], 0, self._size
+        parts = []
+        size = 0
+        before = self._size
         for record in records:
             parts.append(encode_record(record, self._sequence))
             self._sequence += 1
@@ -231,7 +234,8 @@ class WalFiles:
             size += len(parts[-1])
             if size >= WRITE_BYTES:
                 self._write(b"".join(parts))
-                parts, size = [], 0
+                parts = []
+                size = 0
         self._write(b"".join(parts))
         return self._size - before
 
@@ -241,8 +245,14 @@ class WalFiles:
         return not self._waiting
 
     def _write(self, data: bytes) -> None:
-        if self._waiting or not (self._try_write(data) or (self._free_reserve() and self._try_write(data))):
-            self._waiting += data
+        """Write `data`, or keep it until the disk has space."""
+        if not self._waiting:  # or it would overtake earlier records
+            if self._try_write(data):
+                return
+            had_reserve = self._free_reserve()
+            if had_reserve and self._try_write(data):
+                return
+        self._waiting += data
 
     def _refuse_full_disk(self) -> None:
         """OSError if not all that was appended is on disk."""
@@ -275,7 +285,8 @@ class WalFiles:
         at = self._size
         while view:
             count = system.pwrite(self._descriptor, view, at)
-            view, at = view[count:], at + count
+            view = view[count:]
+            at = at + count
 
     def retry_full_disk(self) -> None:
         """Retry the records that are waiting for space, and restore the reserve if there is enough room."""
@@ -410,6 +421,13 @@ class WalFiles:
 
     def _sync_folder(self) -> None:
         system.sync_directory(self.folder, self._folder_descriptor)
+
+
+def _has_lost_page_cache(previous: Boot | None, current: Boot) -> bool:
+    """Whether the machine has rebooted since a process wrote this log without syncing each record."""
+    if previous is None or previous.power:
+        return False
+    return previous.boot_id != current.boot_id
 
 
 def stored_heads(folder: Path) -> dict[int, tuple[int, int, int]]:

@@ -122,8 +122,9 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
     nodes = [node for node in running if node in members]
     versions = sorted({members[node].version for node in nodes})
     supervisor = holder(admin.locations.cluster_dir / LOCK_FILE)
-    is_outdated = bool(nodes) and (versions != [release()] or not is_this_program(supervisor))
-    is_outdated |= has_outdated_libraries(status, nodes)
+    runs_this_installation = versions == [release()] and is_this_program(supervisor)
+    is_current = runs_this_installation and not has_outdated_libraries(status, nodes)
+    is_outdated = bool(nodes) and not is_current
     restart = None
     if is_outdated and not finish:
         for node in nodes:
@@ -146,11 +147,14 @@ def upgrade_host(
     admin: Admin, finish: bool = False, *, plan: UpgradePlan, progress: Progress
 ) -> UpgradeResult:
     """Carry out a plan and wait until this host is ready. With `finish`, then activate the new features."""
-    rolling, status = RollingRestart(admin, progress.say), plan.status
+    rolling = RollingRestart(admin, progress.say)
+    status = plan.status
     if plan.restart is None:
         for node in plan.nodes:
             rolling.wait_until_ready(node)
-        if (last := read_task(folder := admin.locations.cluster_dir)) and last.record.kind == "upgrade":
+        folder = admin.locations.cluster_dir
+        last_task = read_task(folder)
+        if last_task is not None and last_task.record.kind == "upgrade":
             forget_ended_task(folder)  # if it has failed, that is now repaired
     else:
         if not plan.config.storage.dsn:
@@ -159,7 +163,9 @@ def upgrade_host(
         first = OperationRecord("upgrade", listed(plan.nodes), UPGRADE_WAITS, UPGRADE_STEPS, STARTING)
         run_detached(admin, first, upgrade_task, progress=progress)
         status = try_status(admin) or status
-    level = admin.call(FinishUpgrade()).level if finish else status.level
+    level = status.level
+    if finish:
+        level = admin.call(FinishUpgrade()).level
     if level > status.level:
         await_recording(admin)
     return UpgradeResult(release(), plan.nodes if plan.restart else [], other_versions(status), level)
@@ -203,8 +209,11 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
     except ClusterError as error:
         local = plan.config.local
         command = [str(previous_program), "--cluster", str(plan.config.file)]
-        command += ["--state-dir", str(local.state_dir), *(["--node", local.node] if local.node else [])]
-        command += ["upgrade"] if is_locked(admin.locations.cluster_dir / LOCK_FILE) else ["up", "--detach"]
+        command += ["--state-dir", str(local.state_dir)]
+        if local.node:
+            command += ["--node", local.node]
+        is_running = is_locked(admin.locations.cluster_dir / LOCK_FILE)
+        command += ["upgrade"] if is_running else ["up", "--detach"]
         raise ClusterError(
             f"{error}. See `cs-cluster logs`. To roll back to the previous version, run "
             f"`{shlex.join(command)}`"

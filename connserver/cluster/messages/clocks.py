@@ -64,4 +64,8 @@ class ClockReading(Row):
 def slewed(time: float, goal: float, rate: float, elapsed: float) -> float:
     """Return what a clock shows after `elapsed` seconds of approaching another that showed `goal`."""
     error, limit = goal - time, rate * abs(elapsed)
-    return time + elapsed + (limit if error > limit else -limit if error < -limit else error)
+    if error > limit:
+        return time + elapsed + limit
+    if error < -limit:
+        return time + elapsed - limit
+    return time + elapsed + error

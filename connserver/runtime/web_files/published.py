@@ -128,7 +128,8 @@ class PublishedFiles:
 
     def _refuse_full_disk(self, manifest: Manifest, directory: Path) -> None:
         needed = sum(entry.size for entry in manifest.files if not target_of(directory, entry).exists())
-        if needed and needed + (0 if self._is_mirror else SPARE_BYTES) > shutil.disk_usage(self._folder).free:
+        spare = 0 if self._is_mirror else SPARE_BYTES
+        if needed and needed + spare > shutil.disk_usage(self._folder).free:
             raise ClusterError(
                 f"the disk of {self._folder} has no space for {megabytes(needed)} of files; free some space"
             )

@@ -155,17 +155,21 @@ class Site:
         )
         if source.encoding and is_usable and not suffix:
             return source
+        needs_conversion = bool(source.encoding or suffix)
         # Media players compute their ranges from the uncompressed file.
-        if "range" not in headers:
-            if not (source.encoding or suffix) and (sibling := self._sibling(relative, source, request)):
-                return sibling
-            wants_gzip = accepts(headers, "gzip") and not is_compressed(kind)
-            if wants_gzip and (packed := self._variants.converted(source, suffix, "gzip", may_wait=may_wait)):
+        may_compress = "range" not in headers
+        if may_compress and not needs_conversion:
+            precompressed = self._sibling(relative, source, request)
+            if precompressed:
+                return precompressed
+        if may_compress and accepts(headers, "gzip") and not is_compressed(kind):
+            packed = self._variants.converted(source, suffix, "gzip", may_wait=may_wait)
+            if packed:
                 return packed
-        if (source.encoding or suffix) and (
-            plain := self._variants.converted(source, suffix, "", may_wait=may_wait)
-        ):
-            return plain
+        if needs_conversion:
+            plain = self._variants.converted(source, suffix, "", may_wait=may_wait)
+            if plain:
+                return plain
         return source if is_usable else None
 
     def _sibling(self, relative: PurePath, source: Variant, request: FileRequest) -> Variant | None:

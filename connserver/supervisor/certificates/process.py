@@ -75,7 +75,8 @@ class CertificateJob:
         self._file = file
         self._attempts_file = file.with_suffix(".attempts")
         self._server: WebServer | None = None
-        self._suggested_at, self._ask_at = inf, -inf
+        self._suggested_at = inf
+        self._ask_at = -inf
         self._attempts = Attempts()
         with suppress(OSError, msgspec.DecodeError):
             self._attempts = msgspec.json.decode(self._attempts_file.read_bytes(), type=Attempts)
@@ -144,7 +145,8 @@ class CertificateJob:
             return
         with replacing(self._file) as stream:
             stream.write(pem)
-        self._suggested_at, self._ask_at = inf, -inf
+        self._suggested_at = inf
+        self._ask_at = -inf
         start, end = self._validity()
         self._record(Attempts(now, delay_s=min(SUCCESS_PAUSE_S, (end - start) / 2)))
         log.info("certificate.obtained", domain=self._config.https.domain, expires=_format(end))
@@ -160,7 +162,8 @@ class CertificateJob:
         if not (file := self._file.with_name(ACCOUNT_FILE)).exists():
             with replacing(file) as stream:
                 stream.write(os.urandom(32))
-        file, thumbprint = self._file.with_name(THUMBPRINT_FILE), self._authority().thumbprint
+        file = self._file.with_name(THUMBPRINT_FILE)
+        thumbprint = self._authority().thumbprint
         if not file.exists() or file.read_bytes() != thumbprint.encode():
             replace_file(file, thumbprint)
 
@@ -179,7 +182,9 @@ class CertificateJob:
         return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 
     def _describe(self) -> None:
-        attempts, domain, end = self._attempts, self._config.https.domain, self._validity()[1]
+        attempts = self._attempts
+        domain = self._config.https.domain
+        end = self._validity()[1]
         self.last_success = f"until {_format(end)}" if end else ""
         state = f"The certificate for {domain} is not renewed" if end else f"{domain} has no certificate"
         sooner = "" if attempts.forbidden_s > 0 else ", or when the service is reloaded (SIGHUP)"

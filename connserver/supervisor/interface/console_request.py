@@ -81,5 +81,6 @@ class ConsoleWatcher:
 
     def has_changed(self) -> bool:
         """Read the request again, and return whether it changed."""
-        before, self._request = self._request, read_console_request(self._folder)
+        before = self._request
+        self._request = read_console_request(self._folder)
         return self._request != before

@@ -82,7 +82,8 @@ def _add(by_name: dict[str, Metric], name: str, labels: list[str], value: Any) -
         family = by_name[name] = kinds[metric.kind](name, metric.help, labels=names)
     if isinstance(family, HistogramMetricFamily):
         total, *counts = value
-        upto, buckets = 0, []
+        upto = 0
+        buckets = []
         for bound, count in zip([*map(str, metric.bounds), "+Inf"], counts, strict=True):
             upto += count
             buckets.append((bound, upto))
