@@ -235,7 +235,8 @@ class Records(Part):
         record = self.ensure(ctx, me)
         if generation < record.generation:  # the entry is from game data that lacked a password change
             identities = [identity for identity in identities if identity in record.identities]
-            links = {identity: link for identity, link in record.links.items() if identity in identities}
+            kept_ids = {identity_id(identity) for identity in identities}
+            links = {link_id: link for link_id, link in record.links.items() if link_id in kept_ids}
             browsers = [browser for browser in browsers if browser in record.browsers]
             generation = record.generation
         self.unlink(ctx, record, keep=identities)

@@ -10,7 +10,7 @@ from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.names import RESET_PASSWORD
 from partition.serving.commands.operator_requests import operate
 from partition.testing import TestWorld
-from tests.support.accounts import PASSWORD, can_open, enter, open_as, register
+from tests.support.accounts import PASSWORD, ask, can_open, enter, open_as, register
 from tests.unit.connserver.parts.accounts.game import ISSUER, connect
 from tests.unit.connserver.parts.accounts.mail_game import ANN, NEW, OTHER, Game
 
@@ -116,3 +116,18 @@ def test_undoing_a_restore_that_lacked_a_password_change_lets_no_thief_in() -> N
     world.restore(before_restore)
     assert not can_open(world, "thief", game.ann.user)
     assert enter(world, "tablet", "annika", NEW) == game.ann.user
+
+
+def test_undoing_such_a_restore_remembers_which_device_has_used_an_identity() -> None:
+    game = Game()
+    world = game.world
+    connect(world, game.ann, "first")
+    backup = world.backup()
+    game.ask(game.ann, "change", old=PASSWORD, new=NEW)
+    before_restore = world.backup()
+    world.restore(backup, "all")
+    world.advance(3)
+    enter(world, "tablet", "annika")
+    world.restore(before_restore)
+    assert ask(world, open_as(world, "annika"), "change", old=NEW, new=PASSWORD)["unlinked"] == []
+    assert world.all("account-identity")
