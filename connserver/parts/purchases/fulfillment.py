@@ -183,6 +183,10 @@ class Fulfillment(part.Part):
         """Start the next step, and answer with the delivery or the reason why there is none."""
         player = ctx.objects.user(me.player)
         if units_to_take_back(me):
+            if me.state == "paid":
+                # A refund was reversed, and a larger one has arrived before those units were delivered again.
+                self._mark_delivered(ctx, me)
+                self._announce_unlock(ctx, me)
             ctx.call(player, self._take_back, then=self._on_handled, record=me.ref)
             return Result.of(None, _state_error(me))
         if me.state not in UNFINISHED:

@@ -447,3 +447,20 @@ def test_the_examples_of_the_manual_work(game: Game) -> None:
     assert game.ann.call("shop.redeem", store="kiosk", receipt="receipt")["purchase"]["id"] == "7"
     game.world.advance(POLL_S)
     assert game.field("refunds") == "1 refund;"
+
+
+def test_a_larger_refund_can_overtake_the_delivery_after_a_reversal(game):
+    receipt = game.bought(3)
+    game.google.refund(receipt, 1)
+    game.world.advance(POLL_S)
+    game.failure = Refused("bag_full")
+    game.google.reverse_refund(receipt)
+    game.world.advance(POLL_S)
+    assert game.records() == ["paid"]
+    game.google.refund(receipt, 2)
+    game.world.advance(POLL_S)
+    assert not game.world.incidents
+    game.failure = None
+    assert game.redeem(receipt) == "already_redeemed"
+    assert game.records() == ["delivered"]
+    assert game.field() == 100
