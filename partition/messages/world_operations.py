@@ -53,7 +53,7 @@ class Stretch(Row, gc=False):
 class Handover(Operation, tag="entity.handover", kw_only=True):
     """An entity on its way from a zone to its home or, if `body` is set, from its home to `zone`.
 
-    `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is parked.
+    `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is offline.
     `transients` is the packed map of its transient fields. `user` and `controller` are for avatars, and so
     is `tracked`, the positions that the player was last sent. `trail` is where it has walked on tiles that
     their group has yet to confirm.

@@ -116,12 +116,12 @@ def run(world: World, kills: int, seed: int) -> int:
 
 
 def _at_rest(world):
-    """Return the archived objects once all avatars are parked, and nothing is in flight."""
+    """Return the archived objects once all avatars are offline, and nothing is in flight."""
     with psycopg.connect(world.database.dsn) as connection:
         connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         objects = {
             kind: [(oid % 2**64, msgpack.unpackb(data)) for oid, data in connection.execute(NEWEST, (kind,))]
             for kind in (*KINDS, OUTBOX_MESSAGE)
         }
-    is_parked = len(objects["hero"]) >= PLAYERS and not any(hero["zone"] for _, hero in objects["hero"])
-    return objects if is_parked and not objects["cs.call"] and not objects[OUTBOX_MESSAGE] else None
+    are_offline = len(objects["hero"]) >= PLAYERS and not any(hero["zone"] for _, hero in objects["hero"])
+    return objects if are_offline and not objects["cs.call"] and not objects[OUTBOX_MESSAGE] else None

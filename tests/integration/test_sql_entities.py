@@ -113,7 +113,7 @@ def test_entities_appear_once_wherever_they_go(audit: Audit, game: Any) -> None:
     for client in audit.clients:
         client.call("room.leave", room="realm")
     world.advance(4)
-    assert audit.count("world.hero WHERE zone = ''") == len(NAMES), "they are parked"
+    assert audit.count("world.hero WHERE zone = ''") == len(NAMES), "they are offline"
     for name in NAMES:
         enter(world, name)
     assert audit.in_transit and audit.count("world.loot") == 16 and not audit.wrong_results()

@@ -226,7 +226,7 @@ class TickHandlers:
         player = zone.players.get(entry.id)
         return player.caller if player is not None and player.caller is not None else SYSTEM_CALLER
 
-    def park_lingering(self, zone: Zone) -> None:
+    def take_lingering_offline(self, zone: Zone) -> None:
         """Take the avatars out of the world whose players have been gone for `linger_s`."""
         avatar = zone.world.avatar
         until = self._turn.world_time - avatar.declared.linger_s
@@ -240,25 +240,25 @@ class TickHandlers:
             if outcome is None:
                 self._guard.enter(0)
                 continue
-            # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
+            # It goes offline wherever `on_leave` has teleported it, and must not be handed over first.
             if body in self._store:
                 self._store.changed_entities.pop(body, None)
             self._outcomes.apply(outcome, caller)
             if (entity := self._zones.read(body)) is not None:
-                self._homes.park(entity)
+                self._homes.take_offline(entity)
             self._router.deliver_local()
             self._guard.enter(0)
 
-    def _park_if_loaded(self, zone: Zone) -> None:
+    def _retry_lingering(self, zone: Zone) -> None:
         if self._zones.loaded.get(zone.name) is zone:
-            self.park_lingering(zone)
+            self.take_lingering_offline(zone)
 
     def _leave(self, zone: Zone, on_leave: Method, body: int, caller: Caller) -> Outcome | None:
         """Run `on_leave`, or return None if it waits. If it fails, it follows the avatar as a call."""
         invocation = Invocation(AVATAR_LEAVE, on_leave, body, caller, {})
         if not self._enter(on_leave.name, zone.name):
             invocation.error = quarantine_error(on_leave.name)
-        outcome = self._executor.execute(invocation, Repeat(zone.name, self._park_if_loaded, (zone,)))
+        outcome = self._executor.execute(invocation, Repeat(zone.name, self._retry_lingering, (zone,)))
         if outcome is None or not outcome.failed:
             return outcome
         call = CallObject(

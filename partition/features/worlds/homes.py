@@ -1,12 +1,19 @@
 """Hands entities from zone to zone, exactly once.
 
-1. The zone deletes the body, and sends it home with its transient fields and timers.
-2. Home raises the epoch, stores a `Locator` and passes the body on, or parks it.
-3. The new zone stores the body as it is. No plugin runs, so nothing can refuse it.
+An entity's *home* is the partition in its ID, and its *body* is the stored object with its fields. The body
+is in the partition of the entity's zone, so it must move when the entity crosses a border:
+
+1. The old zone deletes the body, and sends it home with its transient fields and timers (`_depart`).
+2. Home raises the *epoch*, which counts handovers, stores a `Locator` that says where the body is going, and
+   passes it on (`_at_home`).
+3. The new zone stores the body as it is (`_arrive`). No plugin runs, so nothing can refuse it.
 
 Each step commits with the outbox message of the next, so there are no acknowledgements, timeouts or retries.
 
-Invariant: every entity is in exactly one place: a zone, a stored `Handover`, or parked at home.
+Two kinds of `Handover` end at home. One without a `zone` is an avatar that goes *offline*: home keeps its
+body, with an empty `zone` field, until the player returns. One without `data` reports a removed entity.
+
+Invariant: every entity is in exactly one place: a zone, a stored `Handover`, or offline at home.
 """
 
 from __future__ import annotations
@@ -57,7 +64,7 @@ class Homes:
         controllers: Controllers,
     ) -> None:
         self.avatar_returned: Signal[[str, int, bool]] = Signal()
-        """An avatar has been parked or removed at home: its world, its user, and whether it was removed."""
+        """An avatar has gone offline or was removed: its world, its user, and whether it was removed."""
         self._controllers = controllers
         self._zones = zones
         self._spawner = spawner
@@ -133,8 +140,8 @@ class Homes:
         assert region is not None
         self._depart(avatar, region.name, changes)
 
-    def park(self, avatar: Entity) -> None:
-        """Take an avatar out of the world."""
+    def take_offline(self, avatar: Entity) -> None:
+        """Take an avatar out of the world, and store it at its home."""
         self._depart(avatar, "", {})
 
     def _depart(self, entity: Entity, destination: str, changes: dict[str, Any]) -> None:
@@ -145,7 +152,7 @@ class Homes:
         has_walked = known is not None and entity.place == known[0].region.place and not changes
         trail = self._zones.obstacles.unconfirmed_trail(known[1], route) if known and has_walked else []
         if not destination:
-            # Nothing checks a parked avatar, so it must not keep what it has gained while news was held up.
+            # Nothing checks an offline avatar, so it must not keep what it gained while news was held up.
             is_held_up = trail and trail[0].since < now - RECENT_S
             point = read_route(trail[0].route).position(trail[0].since) if is_held_up else route.position(now)
             changes, trail = {"route": pack_position(now, point)}, []
@@ -186,7 +193,7 @@ class Homes:
         self._executor.object_moved(entity.oid)
 
     def _leave_index(self, entity: Entity, zone: Zone, entry: Entry, destination: str) -> None:
-        """Keep an entity that has walked out as a ghost. One that has teleported or is parked disappears."""
+        """Keep an entity that has walked out as a ghost. One that has teleported or gone offline vanishes."""
         now = self._turn.world_time
         step = dist(entry.route.position(now), read_route(entity.route).position(now))
         if destination and entity.place == zone.region.place and step <= HANDOVER_MARGIN:
@@ -265,11 +272,11 @@ class Homes:
         assert handover.data is not None
         body = handover.body
         fields, transients = msgpack.unpackb(handover.data), msgpack.unpackb(handover.transients)
-        is_turned_away, was_parked = False, not fields["zone"]
+        is_turned_away, was_offline = False, not fields["zone"]
         if handover.user and is_instance(handover.zone):
             left_at = read_route(transients["route"]).start
-            is_turned_away = self._instances.turns_away(handover.zone, left_at, was_parked=was_parked)
-            if was_parked and self._instances.was_reset(handover.zone, left_at):
+            is_turned_away = self._instances.turns_away(handover.zone, left_at, was_offline=was_offline)
+            if was_offline and self._instances.was_reset(handover.zone, left_at):
                 transients |= self._restart_in_new_instance(handover)
         if handover.zone and not is_turned_away:
             self._instances.note_arrival(handover.zone)

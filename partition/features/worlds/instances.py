@@ -147,18 +147,18 @@ class Instances:
         if is_instance(zone) and (stored := self._read(zone)) is not None:
             self._start_wait(stored)
 
-    def was_reset(self, zone: str, parked_at: float) -> bool:
+    def was_reset(self, zone: str, left_at: float) -> bool:
         """Whether an instance has been cleared since an avatar went offline in it."""
         if not is_instance(zone):
             return False
         stored, now = self._read(zone), self._turn.world_time
-        return parked_at + IN_TRANSIT_S < (now if stored is None else stored.created_at) <= now
+        return left_at + IN_TRANSIT_S < (now if stored is None else stored.created_at) <= now
 
-    def turns_away(self, zone: str, left_at: float, *, was_parked: bool) -> bool:
+    def turns_away(self, zone: str, left_at: float, *, was_offline: bool) -> bool:
         """Whether an arriving avatar was bound for a home that is gone. Its successor can be a stranger's."""
         if zone in self._deletions and left_at + ROUNDING_S < self._deletions[zone][0]:
             return True
-        return was_parked and self._kind_of(zone) is not None and self.was_reset(zone, left_at)
+        return was_offline and self._kind_of(zone) is not None and self.was_reset(zone, left_at)
 
     def _note_deletion(self, subject: int | str, caller: Caller) -> None:
         now, deletions = self._turn.world_time, self._deletions

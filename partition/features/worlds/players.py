@@ -269,7 +269,7 @@ class Players:
     def _preparations(
         self, policy: policies.Policy, world: WorldKind, caller: Caller
     ) -> Iterator[Invocation]:
-        """Yield the creation of the avatar if there is none, and then its `on_join` if it is parked."""
+        """Yield the creation of the avatar if there is none, and then its `on_join` if it is offline."""
         oid, hooks = avatar_id(world.name, caller.user), world.avatar.hooks
         if not self._zones.avatar_of(world.name, caller.user):
             create = partial(_create_avatar, world, oid, caller.user)
@@ -280,7 +280,7 @@ class Players:
             yield Invocation(policy, hooks["on_join"], oid, caller, {})
 
     def _connect(self, world: WorldKind, user: int) -> None:
-        """Tell the avatar's zone who controls it, or send a parked avatar into the world."""
+        """Tell the avatar's zone who controls it, or send an offline avatar into the world."""
         oid, controller = avatar_id(world.name, user), self._controllers.of(world.name, user)
         locator, avatar = self._objects.get(locator_id(oid), Locator), self._zones.read(oid)
         if locator is not None:

@@ -54,7 +54,10 @@ class Claim(StoredRecord):
 
 
 class AvatarDeletion(StoredRecord):
-    """At home: the avatar of the deleted user `name` has yet to be removed. With an `error`, it is parked."""
+    """At home: the avatar of the deleted user `name` has yet to be removed.
+
+    With an `error`, the deletion is parked work.
+    """
 
     KIND: ClassVar[str] = "cs.entity.deletion"
 

@@ -335,7 +335,7 @@ class WorldTicks:
             now = self._turn.world_time
             zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
             if zone.players:
-                self._handlers.park_lingering(zone)
+                self._handlers.take_lingering_offline(zone)
                 if zone.players:
                     self._instances.note_players(zone.name)
             elif now >= zone.awake_until and not zone.flights:

@@ -340,7 +340,7 @@ class ZoneRegistry:
     def neighbors(
         self, entity: Entity, cls: Classes, radius: float, limit: int | None, now: float
     ) -> list[Entity]:
-        """See `Entity.neighbors`. A parked entity, or one that has just left its map, has none."""
+        """See `Entity.neighbors`. An offline avatar, or an entity that has just left its map, has none."""
         zone = self.loaded.get(entity.zone)
         if zone is None or entity.place != zone.region.place:
             return []

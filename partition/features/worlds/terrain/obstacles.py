@@ -261,7 +261,7 @@ class Obstacles:
         if not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
             return
         if entity.route != entry.route.data:
-            return  # `on_leave` has moved it, and it is being parked
+            return  # `on_leave` has moved it, and it is going offline
         route, intent, own_time = entry.route, entity.cs_intent, entity._own_time(changed_at)
         repair = Repair(terrain.in_units, entry.kind, route, intent, entity.speed, now)
         if repair.keep_if_clear():

@@ -100,10 +100,10 @@ def test_areas_stored_by_id_are_not_entered_again():
 
 def test_an_edited_speed_reaches_only_entities_without_their_own():
     world, ann = play(corridor())
-    bob, parked = world.login("bob").world("land"), world.login("eve").world("land")
+    bob, offline = world.login("bob").world("land"), world.login("eve").world("land")
     world.put(bob, speed=5.0)
-    entities = [ann, parked.me["id"], world.spawn("tree"), bob, world.spawn("tree", speed=5.0)]
-    parked.leave()
+    entities = [ann, offline.me["id"], world.spawn("tree"), bob, world.spawn("tree", speed=5.0)]
+    offline.leave()
     world.advance(2)
     world.use([game(corridor(), 8.0)])
     for _ in range(2):

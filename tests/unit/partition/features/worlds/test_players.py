@@ -40,7 +40,7 @@ def test_others_see_only_public_fields(world):
     ]
 
 
-def test_an_avatar_lingers_and_is_parked_where_it_stood(world):
+def test_an_avatar_lingers_and_goes_offline_where_it_stood(world):
     ann, bob = enter(world, "ann", (12, 12)), enter(world, "bob")
     ann.leave()
     world.advance(1.5)
@@ -62,7 +62,7 @@ def test_a_player_who_reconnects_in_time_never_leaves(world):
     assert (world.fields(ann.me["id"])["joins"], world.fields(ann.me["id"])["leaves"]) == (1, 0)
 
 
-def test_a_resumed_session_brings_its_parked_avatar_back(world):
+def test_a_resumed_session_brings_its_offline_avatar_back(world):
     client, bob = world.login("ann"), enter(world, "bob")
     ann = client.world("realm")
     world.drop(client)
@@ -96,7 +96,7 @@ def test_on_join_can_refuse(world):
     assert client.call("realm.say", room="realm", text="hi")["error"] == "forbidden"
 
 
-def test_a_parked_avatar_takes_calls(world):
+def test_an_offline_avatar_takes_calls(world):
     ann, bob = enter(world, "ann"), enter(world, "bob")
     bob.leave()
     world.advance(4)
