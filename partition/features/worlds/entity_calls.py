@@ -65,39 +65,46 @@ class EntityCalls:
 
     def _on_call(self, routed: CallEntity) -> None:
         entity = routed.call.target
-        avatar = self._zones.read(routed.body or entity) if routed.world else None
-        if avatar is not None and (known := self._zones.own_entry(avatar.zone, avatar.entity_id)):
-            self._handlers.cross_areas(*known, in_request=True)
-        if (routed.body or entity) in self._store:
-            self._run(routed, routed.body or entity)
-        elif routed.body:
+        body = routed.body or entity
+        if routed.world:  # a client's request, which must not overtake the areas that its avatar has entered
+            avatar = self._zones.read(body)
+            if avatar is not None and (indexed := self._zones.own_entry(avatar.zone, avatar.entity_id)):
+                self._handlers.cross_areas(*indexed, in_request=True)
+        if body in self._store:
+            self._run(routed, body)
+            return
+        if routed.body:  # the entity has left this zone, so the call returns home
             self._router.send(entity, replace(routed, body=0))
-        else:
-            locator = self._objects.get(locator_id(entity), Locator)
-            if locator is not None and locator.epoch != routed.epoch:
-                self._router.send(locator.body, replace(routed, body=locator.body, epoch=locator.epoch))
-                return
-            if locator is not None:
-                self._dispatcher.report(
-                    f"entity {format_oid(entity)} is missing from zone {locator.zone}, to which it was "
-                    "handed over; this happens when `cs-cluster recover` has rolled back only some groups"
-                )
-                self._objects.delete(locator_id(entity), Locator.KIND)
-            self._run(routed, entity)  # it fails with `not_found`, which reaches the caller
+            return
+        locator = self._objects.get(locator_id(entity), Locator)
+        if locator is not None and locator.epoch != routed.epoch:
+            self._router.send(locator.body, replace(routed, body=locator.body, epoch=locator.epoch))
+            return
+        if locator is not None:  # that zone has returned the call, but not the entity
+            self._dispatcher.report(
+                f"entity {format_oid(entity)} is missing from zone {locator.zone}, to which it was "
+                "handed over; this happens when `cs-cluster recover` has rolled back only some groups"
+            )
+            self._objects.delete(locator_id(entity), Locator.KIND)
+        self._run(routed, entity)  # it fails with `not_found`, which reaches the caller
 
     def _run(self, routed: CallEntity, body: int) -> None:
         call = routed.call
         if routed.result is not None:
             self._calls.resume(body, call, routed.result, routed.question)
-        elif routed.world:
+            return
+        if routed.world:
             self._run_request(routed, body)
-        elif routed.kind and ((image := self._store.image(body)) is None or image.kind != routed.kind):
-            self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
-        else:
-            if routed.is_unheard:
-                self._router.send(call.continuation, Return(call.continuation, None))
-                call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
-            self._calls.run(call, body, self._router.quarantined, routed.failures)
+            return
+        if routed.kind:  # a sweep calls all entities that are away, because home does not know their kinds
+            image = self._store.image(body)
+            if image is None or image.kind != routed.kind:
+                self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
+                return
+        if routed.is_unheard:  # a sweep without a `then` waits only for the arrival
+            self._router.send(call.continuation, Return(call.continuation, None))
+            call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
+        self._calls.run(call, body, self._router.quarantined, routed.failures)
 
     def _run_request(self, routed: CallEntity, body: int) -> None:
         call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)

@@ -104,7 +104,8 @@ class TickHandlers:
             body,
         )
         invocation = Invocation(ARRIVAL, method, body, caller, arguments)
-        if self._run_route_hook(zone, invocation, later, in_request):
+        is_deferred = self._run_route_hook(zone, invocation, later, in_request)
+        if is_deferred:
             self._outcomes.save_transients(body)  # or it would arrive again after a failover
 
     def _cross(self, zone: Zone, entry: Entry, point: Point, time: float, in_request: bool) -> None:
@@ -113,10 +114,12 @@ class TickHandlers:
         assert entity is not None
         tiles = zone.world.declared.named_maps[entity.map]
         keys, route, body = tiles.area_keys, entry.planned, entry.body
-        before, after = keys.unpack(entity.area_ids, *point), tiles.floor_at(point).objects_at(*point)
-        inside = before
+        before = keys.unpack(entity.area_ids, *point)
+        after = tiles.floor_at(point).objects_at(*point)
+        left_or_entered = [area for area in (*before, *after) if (area in before) != (area in after)]
+        inside = before  # the areas that it is in, as far as their handlers have run
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
-        for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
+        for area in left_or_entered:
             key, hooks, caller = keys.pack([area]), entry.kind.hooks, self._caller_of(zone, entry)
             crossed: Message = {
                 "map": split_place(entity.place)[0],
@@ -126,8 +129,12 @@ class TickHandlers:
             }
             invocation = Invocation(ENTITY_EVENT, hooks["areas"], body, caller, None, (time, key))
             later = Deferred(body, self._dispatcher, hooks["earlier areas"], caller, crossed, may_fail=False)
-            if self._run_route_hook(zone, invocation, later, in_request):
-                inside = [*inside, area] if area in after else [each for each in inside if each is not area]
+            is_deferred = self._run_route_hook(zone, invocation, later, in_request)
+            if is_deferred:
+                if area in after:
+                    inside = [*inside, area]
+                else:
+                    inside = [each for each in inside if each is not area]
                 self._store.set_transient(body, "area_ids", keys.pack(inside))
                 self._outcomes.save_transients(body)  # or it would cross again after a failover
                 continue
@@ -141,7 +148,11 @@ class TickHandlers:
 
     def _run_route_hook(self, zone: Zone, invocation: Invocation, later: Again, in_request: bool) -> bool:
         """Run a handler, and return whether it has become a call. A request keeps the blame for a crash."""
-        if not (self._allowed_key if in_request else self._enter)(invocation.method.name, zone.name):
+        if in_request:
+            may_run = self._allowed_key(invocation.method.name, zone.name) != 0
+        else:
+            may_run = self._enter(invocation.method.name, zone.name)
+        if not may_run:
             if not invocation.policy.retries:
                 return False
             invocation.error = quarantine_error(invocation.method.name)
@@ -191,6 +202,7 @@ class TickHandlers:
         self._guard.enter(0)
 
     def _think_again(self, zone: Zone, entry: Entry, outcome: Outcome | None) -> None:
+        """Schedule the next AI update, after the delay that the last one has returned."""
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
         if outcome is not None and outcome.error is None:
@@ -208,6 +220,7 @@ class TickHandlers:
             zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
 
     def _enter(self, name: str, zone: str) -> bool:
+        """Tell the crash guard which handler is about to run. Returns False if it may not run."""
         if key := self._allowed_key(name, zone):
             self._guard.enter(key)
         return bool(key)
@@ -229,11 +242,16 @@ class TickHandlers:
     def take_lingering_offline(self, zone: Zone) -> None:
         """Take the avatars out of the world whose players have been gone for `linger_s`."""
         avatar = zone.world.avatar
-        until = self._turn.world_time - avatar.declared.linger_s
-        for player in [p for p in zone.players.values() if p.controller is None and p.alone_since <= until]:
+        cutoff = self._turn.world_time - avatar.declared.linger_s
+        abandoned = [
+            player
+            for player in zone.players.values()
+            if player.controller is None and player.alone_since <= cutoff
+        ]
+        for player in abandoned:
             self.cross_areas(zone, player.entry, inf)
             body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
-            if not body:
+            if not body:  # an area's handler has removed it, or sent it to another zone
                 continue
             caller = player.caller or SYSTEM_CALLER
             outcome = Outcome() if on_leave is None else self._leave(zone, on_leave, body, caller)

@@ -3,6 +3,9 @@
 An instance has a `StoredInstance` from its first entity or state object until it is cleared. That record
 copies the `owner` of the state, so retention and erasure do not depend on the plugin that is running.
 
+An instance's *holder* is the avatar with whose user it is deleted: that of its owner, or else the one after
+which it is named.
+
 Invariant: the partition of an instance's `holder` has an `Ownership`, or a message to store one is on its
 way. If that finds the user deleted, the instance is deleted too.
 """
@@ -47,7 +50,7 @@ REMEMBERED_S: Final = 60.0
 """How long a deletion applies to the owners and visitors that were already on their way."""
 
 ROUNDING_S: Final = 0.001
-"""Of the start of a route."""
+"""The start time of a route is rounded by up to this much."""
 
 IN_TRANSIT_S: Final = 1.0
 """An avatar that `on_join` has teleported into a new instance arrives within this time."""
@@ -122,11 +125,13 @@ class Instances:
             self._objects.put(instance_id(zone), new)
         if former is not None and former.holder not in (0, new.holder):
             self._router.send(former.holder, SetOwnership(former.holder, zone, is_held=False))
-        if new.holder and (former is None or (former.holder, former.owner) != (new.holder, new.owner)):
-            change = SetOwnership(new.holder, zone, owner=new.owner, former=former.owner if former else 0)
+        has_changed_hands = former is None or (former.holder, former.owner) != (new.holder, new.owner)
+        if new.holder and has_changed_hands:
+            former_owner = former.owner if former else 0
+            change = SetOwnership(new.holder, zone, owner=new.owner, former=former_owner)
             self._router.send(new.holder, change)
-        self._end_wait(zone)
-        self._start_wait(new, is_loading=is_loading)
+        self._cancel_expiry(zone)
+        self._restart_expiry(new, is_loading=is_loading)
         self._zones.terrains.keeper.keep(new, is_urgent=not is_loading)
 
     # --- entities and players ---
@@ -136,29 +141,41 @@ class Instances:
         if not is_instance(zone):
             return
         if (stored := self._read(zone)) is None:
-            self._update(None, stored := StoredInstance(zone, self._turn.world_time))
+            stored = StoredInstance(zone, self._turn.world_time)
+            self._update(None, stored)
         else:
-            self._start_wait(stored)
+            self._restart_expiry(stored)
         if (state := self._kind_of(zone)) is not None and state.id_of(zone) not in self._store:
             self._create_state(stored, state)
 
     def note_players(self, zone: str) -> None:
         """Record that a zone has players now."""
         if is_instance(zone) and (stored := self._read(zone)) is not None:
-            self._start_wait(stored)
+            self._restart_expiry(stored)
 
     def was_reset(self, zone: str, left_at: float) -> bool:
         """Whether an instance has been cleared since an avatar went offline in it."""
         if not is_instance(zone):
             return False
-        stored, now = self._read(zone), self._turn.world_time
-        return left_at + IN_TRANSIT_S < (now if stored is None else stored.created_at) <= now
+        now = self._turn.world_time
+        stored = self._read(zone)
+        created_at = now if stored is None else stored.created_at  # if it is missing, this arrival creates it
+        return left_at + IN_TRANSIT_S < created_at <= now
 
     def turns_away(self, zone: str, left_at: float, *, was_offline: bool) -> bool:
-        """Whether an arriving avatar was bound for a home that is gone. Its successor can be a stranger's."""
-        if zone in self._deletions and left_at + ROUNDING_S < self._deletions[zone][0]:
-            return True
-        return was_offline and self._kind_of(zone) is not None and self.was_reset(zone, left_at)
+        """Whether an arriving avatar was bound for an instance that is gone.
+
+        For example, Bob logs out in Ann's house, and Ann is deleted. When he returns, the instance of that
+        name can be a stranger's house.
+        """
+        if zone in self._deletions:
+            deleted_at, _ = self._deletions[zone]
+            if left_at + ROUNDING_S < deleted_at:
+                return True
+        if not was_offline:
+            return False
+        can_have_owner = self._kind_of(zone) is not None
+        return can_have_owner and self.was_reset(zone, left_at)
 
     def _note_deletion(self, subject: int | str, caller: Caller) -> None:
         now, deletions = self._turn.world_time, self._deletions
@@ -194,14 +211,18 @@ class Instances:
             self._on_state_deleted(image.oid)
             return
         live = self._zones.states.read_instance(image.oid)
-        if not isinstance(live, Instance) or (zone := live.DECLARATION.zone_of(live)) is None:
+        if not isinstance(live, Instance):
+            return
+        zone = live.DECLARATION.zone_of(live)
+        if zone is None:
             return
         former, state = self._read(zone), self._kind_of(zone)
         stored = former or StoredInstance(zone, self._turn.world_time)
         new = replace(stored, state=image.oid, owner=live.owner.oid if live.owner else 0)
         if new != former:
             self._update(former, new)
-        if state is not None and stored.state != image.oid and "on_start" in state.methods:
+        is_new_state = stored.state != image.oid
+        if is_new_state and state is not None and "on_start" in state.methods:
             self._call(zone, state, "on_start", {})
         if zone in self._zones.loaded:
             self._zones.states.show_in(self._zones.loaded[zone])
@@ -216,22 +237,31 @@ class Instances:
     # --- owners ---
 
     def _on_set_ownership(self, change: SetOwnership) -> None:
-        oid, owner = ownership_id(change.holder, change.zone), change.owner
+        oid = ownership_id(change.holder, change.zone)
         if not change.is_held:
             if oid in self._store:
                 self._objects.delete(oid, Ownership.KIND)
-        elif owner and not ((name := self._dispatcher.user_name(owner)) and named_id(USER, name) == owner):
-            # A transaction can still borrow the avatar of a deleted user, and must not be half undone.
-            deleted_at, caller = self._deletions.get(owner, (-inf, None))
-            is_recent = deleted_at >= self._turn.world_time - REMEMBERED_S
-            answer = (
-                ClearZone(change.zone, owner, caller)
-                if is_recent
-                else OwnerMissing(change.zone, owner, change.former)
-            )
-            self._router.send(zone_address(change.zone), answer)
+        elif change.owner and not self._is_user(change.owner):
+            self._answer_missing_owner(change)
         else:
-            self._objects.put(oid, Ownership(change.holder, change.zone, is_owner=bool(owner)))
+            self._objects.put(oid, Ownership(change.holder, change.zone, is_owner=bool(change.owner)))
+
+    def _is_user(self, oid: int) -> bool:
+        name = self._dispatcher.user_name(oid)
+        if not name:
+            return False
+        return named_id(USER, name) == oid
+
+    def _answer_missing_owner(self, change: SetOwnership) -> None:
+        """Delete an instance that was given to a user who has just been deleted, or else give it back."""
+        address = zone_address(change.zone)
+        deleted_at, caller = self._deletions.get(change.owner, (-inf, None))
+        if deleted_at >= self._turn.world_time - REMEMBERED_S:
+            # A sale can still borrow the avatar of a deleted buyer. If the instance went back, the seller
+            # would have both it and its price.
+            self._router.send(address, ClearZone(change.zone, change.owner, caller))
+        else:
+            self._router.send(address, OwnerMissing(change.zone, change.owner, change.former))
 
     def _on_owner_missing(self, missing: OwnerMissing) -> None:
         stored, state = self._read(missing.zone), self._kind_of(missing.zone)
@@ -261,13 +291,17 @@ class Instances:
 
     # --- expiry and clearing ---
 
-    def _start_wait(self, stored: StoredInstance, *, is_loading: bool = False) -> None:
+    def _restart_expiry(self, stored: StoredInstance, *, is_loading: bool = False) -> None:
         """Count an instance's time without players from now, or when loading, from its stored time."""
         now, used_until = self._turn.now, 0.0
         world = self._dispatcher.plugins.worlds.get(world_of(stored.zone))
-        kept_s = inf if world is None or stored.owner else world.declared.kept_s(place_of(stored.zone))
+        kept_s = inf
+        if world is not None and not stored.owner:  # one with an owner never expires
+            kept_s = world.declared.kept_s(place_of(stored.zone))
         if kept_s < inf:
-            used_at = min(stored.used_until or now, now) if is_loading else now
+            used_at = now
+            if is_loading and stored.used_until:
+                used_at = min(stored.used_until, now)
             instances = self.expiring.setdefault(kept_s, OrderedDict())
             instances[stored.zone] = used_at
             instances.move_to_end(stored.zone)
@@ -276,7 +310,7 @@ class Instances:
         if used_until != stored.used_until:
             self._objects.put(instance_id(stored.zone), replace(stored, used_until=used_until))
 
-    def _end_wait(self, zone: str) -> None:
+    def _cancel_expiry(self, zone: str) -> None:
         for kept_s, instances in list(self.expiring.items()):
             instances.pop(zone, None)
             if not instances:
@@ -287,13 +321,17 @@ class Instances:
         now = self._turn.now
         for kept_s, instances in self.expiring.items():
             for name, occupied_at in instances.items():
-                if now - occupied_at - self._stops.seconds_since(occupied_at) < kept_s:
-                    break
-                zone, stored = self._zones.loaded.get(name), self._read(name)
-                # A transaction that has borrowed the state may be giving it an owner.
-                if not (zone and zone.players) and not (stored and stored.state in self._store.lent):
-                    self._on_clear(ClearZone(name))
-                    return True
+                unused_s = now - occupied_at - self._stops.seconds_since(occupied_at)
+                if unused_s < kept_s:
+                    break  # the following ones were used even later
+                zone = self._zones.loaded.get(name)
+                if zone and zone.players:
+                    continue
+                stored = self._read(name)
+                if stored and stored.state in self._store.lent:
+                    continue  # the transaction may be giving it an owner
+                self._on_clear(ClearZone(name))
+                return True
         return False
 
     def _request_clearing(
@@ -305,20 +343,18 @@ class Instances:
         """Delete an instance's state, tiles and entities, except avatars."""
         name, caller, stored = clear.zone, clear.caller or SYSTEM_CALLER, self._read(clear.zone)
         if (zone := self._zones.get(name)) is None:  # its map was removed, and may return
-            self._end_wait(name)
+            self._cancel_expiry(name)
             return
         if stored is not None:
-            if stored.state and self._outcomes.executor.wait_if_lent(stored.state, clear):
-                return  # the transaction may transfer it
+            if stored.state:
+                is_waiting = self._outcomes.executor.wait_if_lent(stored.state, clear)
+                if is_waiting:
+                    return  # the transaction may transfer it
             if clear.deleted_user and stored.owner not in (0, clear.deleted_user):
-                return
+                return  # for example, the deleted user had sold it
             # First, so that removals leave no vacancies, and the state is not created again.
-            self._objects.delete(instance_id(name), StoredInstance.KIND)
-            if stored.holder:
-                self._router.send(stored.holder, SetOwnership(stored.holder, name, is_held=False))
-            if stored.state in self._store:
-                self._outcomes.apply(delete_object(self._dispatcher, stored.state, caller, CLEARED), caller)
-        self._end_wait(name)
+            self._delete_record_and_state(stored, caller)
+        self._cancel_expiry(name)
         if clear.deleted_user:
             self._note_deletion(name, caller)
         for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
@@ -328,14 +364,22 @@ class Instances:
                 self._spawner.remove(parse_oid(entry.id), entry.kind, caller)
         self._spawner.reset(zone)
         self._zones.terrains.reset(zone, caller, CLEARED)
-        for player in list(zone.players.values()) if clear.deleted_user else ():
-            if (avatar := self._zones.read(player.entry.body)) is not None:
-                self.evicted.emit(avatar)
+        if clear.deleted_user:
+            for player in list(zone.players.values()):
+                if (avatar := self._zones.read(player.entry.body)) is not None:
+                    self.evicted.emit(avatar)
         if zone.players:
             self.note_arrival(name)
         else:
             del self._zones.loaded[name]
             self._zones.awake.pop(name, None)
+
+    def _delete_record_and_state(self, stored: StoredInstance, caller: Caller) -> None:
+        self._objects.delete(instance_id(stored.zone), StoredInstance.KIND)
+        if stored.holder:
+            self._router.send(stored.holder, SetOwnership(stored.holder, stored.zone, is_held=False))
+        if stored.state in self._store:
+            self._outcomes.apply(delete_object(self._dispatcher, stored.state, caller, CLEARED), caller)
 
 
 def _holder_of(stored: StoredInstance) -> int:

@@ -1,4 +1,16 @@
-"""The volatile effects of entities: messages to other entities, events for players, and wake-ups."""
+"""The volatile effects of entities: messages to other entities, events for players, and wake-ups.
+
+*Volatile* means that they are not stored, so a failover or an overload can lose them.
+
+A message (`entity.send`, or the hit of a projectile) is queued in the sender's zone, and a tick delivers it.
+If that zone has only a *ghost* of the target, which is a copy of an entity across the border, the message is
+forwarded to the zone that owns the target.
+
+A message's handler can send further messages: two players who both reflect damage would never stop. Limiting
+the length of such a chain is not enough, because it can double at each step. Each message therefore has an
+*allowance*: how many messages it may lead to in all. If one with an allowance of 256 sends 4, each of
+those gets (256 - 4) / 4 = 63.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +37,7 @@ MAX_QUEUED_MESSAGES: Final = 16_384
 """Further messages are dropped, so that entities that keep answering each other cannot exhaust the memory."""
 
 MAX_CHAIN: Final = 256
-"""How many messages one message can lead to in all, so that handlers that answer each other come to an
-end.
-"""
+"""The allowance of a message that was not sent by the handler of another."""
 
 MAX_HOPS: Final = 2
 """A message goes to the zone of its target's ghost, and on once more if the target has just left that
@@ -35,8 +45,10 @@ zone.
 """
 
 MAX_EVENTS_PER_TICK: Final = 1_024
+"""Per zone. Further events are dropped."""
 
 _CHAINED: Final = frozenset({SendToEntity, Launch})
+"""The effects that use up an allowance. `Launch` fires a projectile, whose hit is a message."""
 
 
 class Messages:
@@ -45,7 +57,7 @@ class Messages:
     def __init__(self, core: Core, zones: ZoneRegistry, ghosts: GhostExchange) -> None:
         self.queue: deque[EntityMessage] = deque()
         self.allowance = MAX_CHAIN
-        """The allowance of the messages that are being sent."""
+        """What a new message or projectile gets. It is lower while `_apply` applies a handler's effects."""
         self._zones = zones
         self._ghosts = ghosts
         self._dispatcher = core.dispatcher
@@ -74,75 +86,101 @@ class Messages:
             self.queue.append(message)
 
     def deliver(self, message: EntityMessage, may_run: bool) -> None:
-        """Run a message if its zone owns the target, or else pass it on to the zone of the target's ghost."""
-        zone = self._zones.loaded.get(message.zone)
-        entry = zone.entries.get(message.target) if zone is not None else None
-        if entry is None:
-            if not message.target and may_run:
+        """Run a message if its zone owns the target, or else pass it on to the zone that does.
+
+        `may_run` is False if the handler is quarantined in this zone, or a reload has removed it.
+        """
+        if not message.target:
+            if may_run:
                 self._hit_wall(message)
             return
-        if entry.source and message.hops < MAX_HOPS:
-            onward = replace(message, zone=entry.source, hops=message.hops + 1)
-            self._router.send_volatile(zone_address(entry.source), onward)
+        zone = self._zones.loaded.get(message.zone)
+        if zone is None:
+            return
+        entry = zone.entries.get(message.target)
+        if entry is None:  # the target was removed, or has teleported away
+            return
+        owning_zone = entry.source  # only a ghost has one
+        if owning_zone and message.hops < MAX_HOPS:
+            onward = replace(message, zone=owning_zone, hops=message.hops + 1)
+            self._router.send_volatile(zone_address(owning_zone), onward)
         elif entry.body and may_run:
             if message.zone not in self._zones.awake:
-                self._zones.prepare(entry.body)
+                self._zones.prepare(entry.body)  # without ticks, its index of positions is outdated
             self._run(message, entry.body)
 
     def _run(self, message: EntityMessage, body: int) -> None:
-        dispatcher, caller = self._dispatcher, message.caller
-        method = dispatcher.plugins.internals[message.method]
-        outcome = self._outcomes.executor.execute(
-            Invocation(policies.ENTITY_MESSAGE, method, body, caller, message.arguments),
-            Deferred(body, dispatcher, method, caller, message.arguments),
-        )
-        if outcome is not None and not (outcome.error and outcome.is_skipped):
-            self._apply(message, outcome, body)
+        """Run a message's handler on its target."""
+        method = self._dispatcher.plugins.internals[message.method]
+        invocation = Invocation(policies.ENTITY_MESSAGE, method, body, message.caller, message.arguments)
+        as_call = Deferred(body, self._dispatcher, method, message.caller, message.arguments)
+        outcome = self._outcomes.executor.execute(invocation, as_call)
+        if outcome is None:
+            return  # for example, the target is lent, and `as_call` runs when the loan ends
+        if outcome.error and outcome.is_skipped:
+            return  # it was blocked and could not wait, so the message is lost
+        self._apply(message, outcome, body)
 
     def _hit_wall(self, message: EntityMessage) -> None:
-        if (zone := self._zones.get_if_local(message.zone)) is None:
+        """Run `Projectile.on_hit_wall`. It has no target, so it runs in the partition of its zone."""
+        zone = self._zones.get_if_local(message.zone)
+        if zone is None:
             return
-        method, address = self._dispatcher.plugins.internals[message.method], zone.region.address
+        method = self._dispatcher.plugins.internals[message.method]
+        address = zone.region.address
+        # The direct attempt is skipped if, for example, it breaks a tile that another group stores. The
+        # second one turns the hit into a stored call, which can wait for that group.
         for function in (hit_wall, hit_wall_by_call):
             hit = Invocation(policies.WALL_HIT, replace(method, function=function), None, message.caller)
-            hit.keywords, hit.partition = message.arguments, partition_of(address)
-            if not (outcome := self._outcomes.executor.execute_now(hit)).is_skipped:
+            hit.keywords = message.arguments
+            hit.partition = partition_of(address)
+            outcome = self._outcomes.executor.execute_now(hit)
+            if not outcome.is_skipped:
                 break
         self._apply(message, outcome, address)
 
     def _apply(self, message: EntityMessage, outcome: Outcome, body: int) -> None:
-        dispatcher, caller = self._dispatcher, message.caller
-        if not _CHAINED.isdisjoint(map(type, outcome.effects)):
+        """Apply the outcome of a message's handler, and report its error, for which no sender waits."""
+        continues_chain = not _CHAINED.isdisjoint(map(type, outcome.effects))
+        if continues_chain:
             self._share_allowance(message, outcome)
-        self._outcomes.apply(outcome, caller)
+        self._outcomes.apply(outcome, message.caller)  # calls `_send`, which reads `self.allowance`
         self.allowance = MAX_CHAIN
         if outcome.error is not None:
-            dispatcher.report_unheard(message.method, body, caller, outcome.error)
+            self._dispatcher.report_unheard(message.method, body, message.caller, outcome.error)
 
     def _share_allowance(self, message: EntityMessage, outcome: Outcome) -> None:
-        """Divide a message's allowance among those that its handler has sent, or drop them if it is used
-        up.
-        """
-        others: list[CallEffect] = [effect for effect in outcome.effects if type(effect) not in _CHAINED]
-        count = len(outcome.effects) - len(others)
-        if count > message.allowance:
-            outcome.effects = others
+        """Set `allowance` for the messages that a handler has sent, or drop them all if they are too many."""
+        other_effects: list[CallEffect] = [each for each in outcome.effects if type(each) not in _CHAINED]
+        sent = len(outcome.effects) - len(other_effects)
+        if sent > message.allowance:
+            outcome.effects = other_effects
             self._dispatcher.report(
                 f"{message.method}: its messages were dropped, because one `send` can lead to at most "
                 f"{MAX_CHAIN} others, including projectiles; end the chain sooner, for example with a "
                 "counter in its arguments"
             )
         else:
-            self.allowance = (message.allowance - count) // count
+            self.allowance = (message.allowance - sent) // sent
 
     def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
+        """Queue an event for the players nearby, including those across the border."""
         zone = self._zones.awake.get(effect.zone)
-        if zone is not None and effect.place == zone.region.place and len(zone.events) < MAX_EVENTS_PER_TICK:
-            event = ZoneEvent(effect.x, effect.y, effect.radius, effect.data, effect.entity)
-            zone.events.append(event)
-            self._ghosts.share_event(zone, event)
+        if zone is None:  # no player is near
+            return
+        if effect.place != zone.region.place:  # the handler has first teleported the entity to another map
+            return
+        if len(zone.events) >= MAX_EVENTS_PER_TICK:
+            return
+        event = ZoneEvent(effect.x, effect.y, effect.radius, effect.data, effect.entity)
+        zone.events.append(event)
+        self._ghosts.share_event(zone, event)
 
     def _wake(self, effect: WakeEntity, caller: Caller, request: PendingRequest | None) -> None:
-        known = self._zones.own_entry(effect.zone, effect.entity)
-        if known is not None and "think" in known[1].kind.hooks and known[1].think_at > self._turn.world_time:
-            known[0].schedule_think(known[1], self._turn.world_time)
+        """Make an entity's `think` due now."""
+        indexed = self._zones.own_entry(effect.zone, effect.entity)
+        if indexed is None:
+            return
+        zone, entry = indexed
+        if "think" in entry.kind.hooks and entry.think_at > self._turn.world_time:
+            zone.schedule_think(entry, self._turn.world_time)

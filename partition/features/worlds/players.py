@@ -53,6 +53,7 @@ from partition.messages.operations import CallObject
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import (
     CallEntity,
+    Controller,
     SetController,
     SetTracked,
     SyncAvatar,
@@ -94,11 +95,16 @@ class Players:
 
     def load(self) -> None:
         """Load the zones with avatars."""
-        stored, worlds = self._objects.all(StoredPlayer), self._dispatcher.plugins.worlds
+        worlds = self._dispatcher.plugins.worlds
+        stored = self._objects.all(StoredPlayer)
         self.unconfirmed = [player for _, player in stored if world_of(player.zone) in worlds]
         for player in self.unconfirmed:
-            if self._zones.get(player.zone) is None and (avatar := self._zones.read(player.body)) is not None:
-                self._store.changed_entities[player.body] = avatar  # a reload has removed its zone
+            zone = self._zones.get(player.zone)
+            if zone is not None:
+                continue
+            # A reload has removed its zone. Marking the avatar as changed makes `homes` move it.
+            if (avatar := self._zones.read(player.body)) is not None:
+                self._store.changed_entities[player.body] = avatar
         self._homes.settle()
 
     def lacks_gateways(self) -> bool:
@@ -137,9 +143,11 @@ class Players:
                 f"world {world.name} uses {', '.join(unsupported)}, which this client does not "
                 "support; update its ConnServer library, and join with its method for worlds"
             )
-            # The libraries of 0.5.0 then join again without `chunks`. The minified JavaScript one can report
-            # only the refusal of that second join.
-            raise Refused(OUTDATED, reason) if chunks is None else ClientError("bad_argument", reason)
+            if chunks is None:
+                raise Refused(OUTDATED, reason)
+            # After this error, the libraries of 0.5.0 join again without `chunks`. The minified JavaScript
+            # one can report only the refusal of that second join.
+            raise ClientError("bad_argument", reason)
         self._deletions.make_way(world.name, session.user)
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)
@@ -147,15 +155,14 @@ class Players:
         reply: Message = {"room": world.name, "seq": 0}
         if rejoin is None:
             number = max(number + 1, int(self._turn.now))  # also above the numbers that a restore has undone
-        elif (rejoin < number) if rejoin else self._is_played_elsewhere(session, world.name):
+        elif self._is_superseded(session, world.name, rejoin, number):
             # Not an error, which libraries would report as `lost`. Without a `key`, they expect no state.
             self._outcomes.replies.reply(request, reply, durable=True)
             self._sessions.send(session, {"msg": "room.left", "room": world.name, "reason": REPLACED})
             return
         for invocation in self._preparations(policies.AVATAR_JOIN, world, caller_of_session(session)):
-            self._outcomes.apply(
-                outcome := self._outcomes.executor.execute_now(invocation), invocation.caller
-            )
+            outcome = self._outcomes.executor.execute_now(invocation)
+            self._outcomes.apply(outcome, invocation.caller)
             if outcome.error is not None:
                 raise outcome.error
         for other in self._sessions.of_user(session.user):
@@ -167,6 +174,12 @@ class Players:
         reply["claim"] = number
         self._outcomes.replies.reply(request, reply, durable=True)
         self._connect(world, session.user)
+
+    def _is_superseded(self, session: Session, world: str, presented_claim: int, newest_claim: int) -> bool:
+        """Whether a rejoin must yield, as when a phone wakes up after its player has moved to a laptop."""
+        if presented_claim:
+            return presented_claim < newest_claim
+        return self._is_played_elsewhere(session, world)
 
     def call(self, session: Session, method: Method, request: PendingRequest, message: Message) -> None:
         """Run a method of a session's avatar, wherever it is. Raises ClientError if it is refused here."""
@@ -192,8 +205,15 @@ class Players:
         if room not in self._dispatcher.plugins.worlds:
             return REMOVED
         claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
-        is_replaced = self._has_other_member(session, room) if claim is None else claim.session != session.oid
-        return REPLACED if is_replaced else OUTDATED if self._is_outdated(session, room) else REMOVED
+        if claim is None:  # release 0.4.0 stored none
+            is_replaced = self._has_other_member(session, room)
+        else:
+            is_replaced = claim.session != session.oid
+        if is_replaced:
+            return REPLACED
+        if self._is_outdated(session, room):
+            return OUTDATED
+        return REMOVED
 
     def remove_outdated(self, world: str) -> None:
         """End the memberships of the clients that do not understand what a reload has added to a world."""
@@ -209,10 +229,14 @@ class Players:
         return claim is None or bool(kind.unsupported_features(claim.chunks, claim.floors))
 
     def _is_played_elsewhere(self, session: Session, world: str) -> bool:
-        """Whether another client is connected. A restore brings back sessions whose gateways are gone."""
+        """Whether another connected client controls the avatar."""
         other = self._controllers.of(world, session.user)
-        gateways = {*self.gateways, *(session.binding or ())[:1]}
-        return other is not None and other.session != session.oid and other.binding[0] in gateways
+        if other is None or other.session == session.oid:
+            return False
+        # A restore brings back sessions that look connected, although their gateways are gone.
+        gateway, _ = other.binding
+        is_own_gateway = session.binding is not None and session.binding[0] == gateway
+        return is_own_gateway or gateway in self.gateways
 
     def _has_other_member(self, session: Session, world: str) -> bool:
         member = self._controllers.member(world, session.user)
@@ -242,12 +266,11 @@ class Players:
             self._end_membership(session, world, REMOVED)
 
     def _on_sync(self, sync: SyncAvatar) -> None:
-        world, session = (
-            self._dispatcher.plugins.worlds.get(sync.world),
-            self._controllers.member(sync.world, sync.user),
-        )
+        """Apply the module's rule: if a member session is connected, it controls the avatar."""
+        world = self._dispatcher.plugins.worlds.get(sync.world)
         if world is None:
             return
+        session = self._controllers.member(sync.world, sync.user)
         if session is not None and self._is_outdated(session, sync.world):
             self._end_membership(session, sync.world, OUTDATED)
         elif session is not None and session.binding is not None:
@@ -255,8 +278,9 @@ class Players:
             for invocation in self._preparations(policies.AWAITED, world, caller_of_session(session)):
                 if error is not None:
                     break
-                if (outcome := self._outcomes.run(invocation, sync)) is None:
-                    return
+                outcome = self._outcomes.run(invocation, sync)
+                if outcome is None:
+                    return  # the handler waits, and the executor delivers `sync` again
                 error = outcome.error
             if error is not None and sync.world in session.rooms:
                 self._end_membership(session, sync.world, REMOVED)
@@ -303,19 +327,24 @@ class Players:
         changed = replace(stored, controller=change.controller, alone_since=self._turn.world_time)
         self._objects.put(player_id(change.body), changed)
         avatar = self._zones.read(change.body)
-        known = self._zones.own_entry(stored.zone, avatar.entity_id) if avatar is not None else None
-        if known is None:
+        if avatar is None:
             return
-        player, controller = known[0].players[known[1].id], change.controller
-        if (
-            controller
-            and player.controller
-            and replace(player.controller, tracked=controller.tracked) == controller
-        ):
-            player.controller = controller  # the same client, which needs no snapshot
-            self._zones.tracker_changed.emit(known[0], player)
+        indexed = self._zones.own_entry(stored.zone, avatar.entity_id)
+        if indexed is None:
+            return
+        zone, entry = indexed
+        player = zone.players[entry.id]
+        if _differs_only_in_tracking(player.controller, change.controller):
+            player.controller = change.controller  # the same client, which needs no snapshot
+            self._zones.tracker_changed.emit(zone, player)
         else:
-            self._zones.attach(known[0], player)
+            self._zones.attach(zone, player)
+
+
+def _differs_only_in_tracking(former: Controller | None, new: Controller | None) -> bool:
+    if former is None or new is None:
+        return False
+    return replace(former, tracked=new.tracked) == new
 
 
 def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> None:

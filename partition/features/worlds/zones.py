@@ -215,7 +215,8 @@ class ZoneRegistry:
     def _plan_arrival(self, zone: Zone, entry: Entry) -> None:
         """Append the crossing for `on_arrive`, once the route is known to be free of obstacles."""
         self.with_arrivals.add(zone.name)
-        if not (entry.crossings and entry.crossings[-1].is_arrival) and self.obstacles.is_verified(entry):
+        is_planned = entry.crossings and entry.crossings[-1].is_arrival
+        if not is_planned and self.obstacles.is_verified(entry):
             route = entry.route
             arrival = Crossing(route.end, route.end, route.destination, "", is_arrival=True)
             self.set_crossings(zone, entry, (*entry.crossings, arrival))
@@ -312,8 +313,12 @@ class ZoneRegistry:
     def own_entry(self, zone_name: str, key: str) -> tuple[Zone, Entry] | None:
         """Return a loaded zone with its entry for an entity that it owns."""
         zone = self.loaded.get(zone_name)
-        entry = zone.entries.get(key) if zone is not None else None
-        return (zone, entry) if zone is not None and entry is not None and entry.body else None
+        if zone is None:
+            return None
+        entry = zone.entries.get(key)
+        if entry is None or not entry.body:  # a ghost has no body
+            return None
+        return zone, entry
 
     # --- for callbacks ---
 
@@ -357,8 +362,12 @@ class ZoneRegistry:
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
         zone = self.loaded.get(entity.zone)
-        entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
-        if entry is None or entry.cell == NOWHERE or key == entity.entity_id or entry.kind.flight:
+        if zone is None or entity.place != zone.region.place:
+            return None
+        entry = zone.entries.get(key)
+        if entry is None or entry.cell == NOWHERE:
+            return None
+        if key == entity.entity_id or entry.kind.flight:  # itself, or a projectile
             return None
         return entry.read_only_copy(entity.place, now)
 
