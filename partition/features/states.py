@@ -193,25 +193,41 @@ class States:
         self._on_change(image.oid, caller.session)
 
     def _on_change(self, oid: int, author: int = 0) -> None:
-        if oid in self._declared and oid in self._store:
-            self._on_wanted(_wanted(self._declared[oid], *ALL_PARTITIONS), author)
-        elif oid in self._declared:
+        if oid not in self._declared:
+            return
+        wanted = _wanted(self._declared[oid], *ALL_PARTITIONS)
+        if oid in self._store:
+            self._on_wanted(wanted, author)
+        else:
             # Later, so that `on_start` has a time limit and a crash guard of its own.
-            self._router.send_later(oid, _wanted(self._declared[oid], *ALL_PARTITIONS))
+            self._router.send_later(oid, wanted)
 
     def _on_wanted(self, wanted: StateWanted, author: int = 0) -> None:
-        state, image = self._declared.get(wanted.oid), self._store.image(wanted.oid)
-        schema, data = (image.schema, image.data) if image is not None and image.data else (0, b"")
-        if state is not None and not data and self._start(state):
-            return  # `_on_change` has sent it
-        # Handlers that wait get an answer even if `on_start` fails, or only a canary has the plugin.
-        key = _key(state) if state is not None and data else wanted.awaited
-        if key:
-            former = self._stored.replicas.get(key)
-            # The time keeps it above the versions that a recovery of this group has undone.
-            version = max(former.version + 1 if former else 0, int(self._turn.world_time * 1000))
-            replica = StateReplica(key=key, oid=wanted.oid, version=version, schema=schema, data=data)
-            self._distribute(ReplicateState(replica, wanted.first, wanted.last, author))
+        """Send a state's replica to the groups that want it, after creating its object if necessary."""
+        state = self._declared.get(wanted.oid)
+        image = self._store.image(wanted.oid)
+        schema = 0
+        data = b""
+        if image is not None and image.data:
+            schema = image.schema
+            data = image.data
+        elif state is not None:
+            is_created = self._start(state)
+            if is_created:
+                return  # `_on_change` has sent it
+        if state is not None and data:
+            key = _key(state)
+        elif wanted.awaited:
+            # Handlers that wait get an answer even if `on_start` fails, or only a canary has the plugin.
+            key = wanted.awaited
+        else:
+            return
+        former = self._stored.replicas.get(key)
+        next_version = former.version + 1 if former else 0
+        # The time keeps it above the versions that a recovery of this group has undone.
+        version = max(next_version, int(self._turn.world_time * 1000))
+        replica = StateReplica(key=key, oid=wanted.oid, version=version, schema=schema, data=data)
+        self._distribute(ReplicateState(replica, wanted.first, wanted.last, author))
 
     def _start(self, state: StateKind) -> bool:
         """Create the object, and return whether that has succeeded."""

@@ -189,19 +189,24 @@ class Jobs:
         self._by_owner[job.owner].add(oid)
         if job.parked is not None:
             self._list_as_parked(oid, job, job.parked)
-        elif is_isolated():
+            return
+        if is_isolated():
             # This is not stored, so the job runs by itself if the copy becomes production.
             self._list_as_parked(oid, job, Refusal("refused", ISOLATED))
-        elif (function := self._function(job)) is None:
+            return
+        function = self._function(job)
+        if function is None:
             reason = f"no attached plugin has the durable background function {job.function}"
             self._list_as_parked(oid, job, Refusal("unknown_method", reason))
-        elif (wait_s := min(job.due - self._core.turn.now, job.delay_s)) > 0:
+            return
+        wait_s = min(job.due - self._core.turn.now, job.delay_s)
+        if wait_s > 0:
             heapq.heappush(self._delayed, (self._core.turn.world_time + wait_s, oid))
             self._retrying.add(oid)
-        else:
-            key = SUSPECTS if job.starts > 2 else _queue_of(function)
-            self._ready.setdefault(key, FairQueue(sys.maxsize)).push("", job.caller.user, oid)
-            self._queued_at[oid] = self._core.turn.world_time
+            return
+        key = SUSPECTS if job.starts > 2 else _queue_of(function)
+        self._ready.setdefault(key, FairQueue(sys.maxsize)).push("", job.caller.user, oid)
+        self._queued_at[oid] = self._core.turn.world_time
 
     def next_due(self) -> float:
         """When `run` is needed."""
@@ -259,7 +264,8 @@ class Jobs:
 
     def finish(self, oid: int, result: Result) -> None:
         """Handle the end of an attempt."""
-        self._busy_threads[self._running.pop(oid)] -= 1
+        queue = self._running.pop(oid)
+        self._busy_threads[queue] -= 1
         if (job := self._objects.get(oid, Job)) is not None:
             error = result.failure()
             if error is None or (error.error == "refused" and error.retry_after_ms is None):
@@ -303,7 +309,9 @@ class Jobs:
         self._core.router.send(job.continuation, returned)
 
     def _park(self, oid: int, job: Job, error: ClientError) -> None:
-        error.reason, error.code = scrub(error.reason), error.code and scrub(error.code)
+        error.reason = scrub(error.reason)
+        if error.code:
+            error.code = scrub(error.code)
         self._store(oid, replace(job, parked=Refusal.of(error)))
         reason = f"{job.function} has failed and waits for an operator; do not repeat the request"
         self._notify_parked(job, Refusal("plugin_error", reason, code="parked", incident=error.incident))
@@ -342,13 +350,18 @@ class Jobs:
         job = self._objects.get(oid, _ListedJob)
         if job is None or not (self._is_waiting(oid) or oid in self._running):
             return None
-        return JobRow(
+        row = JobRow(
             call=format_oid(oid),
             job=job.function,
             job_id=job.arguments.job_id,
             user=job.caller.name,
-            state="running" if oid in self._running else "retrying" if oid in self._retrying else "queued",
+            state="queued",
         )
+        if oid in self._running:
+            return replace(row, state="running")
+        if oid in self._retrying:
+            return replace(row, state="retrying")
+        return row
 
     def cancel(self, oid: int) -> bool:
         """Fail a job if it is waiting. A running one could still have its effect after the game's refund."""

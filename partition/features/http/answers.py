@@ -41,8 +41,8 @@ class StoredAnswer(StoredRecord):
     `key` is the rest of the hash, and `content` is copied from the `PendingRequest`.
 
     `progress` is what an unfinished request with a key has committed. If there is also a `body`, the request
-    has failed and its next attempt resumes it. That body exists only for earlier releases, which ignore
-    `progress` and would otherwise wait forever.
+    has failed and its next attempt resumes it. That body is never sent again; it only marks the attempt
+    as ended.
     """
 
     KIND: ClassVar[str] = STORED_ANSWER
@@ -86,7 +86,10 @@ class HttpAnswers:
     def find(self, slot: Slot) -> StoredAnswer | None:
         """The stored answer, which may be in progress."""
         match = self._lookup(slot)
-        return match[1] if match is not None and not match[1].is_expired(self._turn.now) else None
+        if match is None:
+            return None
+        _, stored = match
+        return None if stored.is_expired(self._turn.now) else stored
 
     def is_answered(self, slot: Slot) -> bool:
         """Whether a request has a final answer."""
@@ -109,7 +112,8 @@ class HttpAnswers:
     def join_pending(self, slot: Slot, source: RequestSource) -> bool:
         """If a request with this key is in progress, add `source` to its recipients and return True."""
         stored = self.find(slot)
-        if slot not in self._waiting and (stored is None or stored.body is not None):
+        is_stored_as_pending = stored is not None and stored.body is None  # possibly by the former primary
+        if slot not in self._waiting and not is_stored_as_pending:
             return False
         sources = self._waiting.setdefault(slot, [])
         if source not in sources:
@@ -157,17 +161,19 @@ class HttpAnswers:
 
     def _put(self, slot: Slot, record: StoredAnswer) -> None:
         match = self._lookup(slot)
-        ids = range(slot.first, slot.first + SLOT_IDS)
-        oid = (
-            match[0]
-            if match is not None
-            else next((candidate for candidate in ids if candidate not in self._store), 0)
-        )
-        if not oid:  # deliberate hash collisions: evict the answer that expires first
-            stored = ((self._objects.get(candidate, StoredAnswer), candidate) for candidate in ids)
-            _, oid = min((answer.until, candidate) for answer, candidate in stored if answer is not None)
+        oid = match[0] if match is not None else self._id_for_new_answer(slot)
         self._objects.put(oid, record)
         self._due = min(self._due, self._turn.now + SCAN_INTERVAL_S)
+
+    def _id_for_new_answer(self, slot: Slot) -> int:
+        ids = range(slot.first, slot.first + SLOT_IDS)
+        for oid in ids:
+            if oid not in self._store:
+                return oid
+        # Only deliberate hash collisions fill a slot. Evict the answer that expires first.
+        stored = ((self._objects.get(oid, StoredAnswer), oid) for oid in ids)
+        _, evicted = min((answer.until, oid) for answer, oid in stored if answer is not None)
+        return evicted
 
     def erase(self, user: ErasedUser) -> None:
         """Empty the answers in a user's partition that name the user. Their keys stay used."""
@@ -194,10 +200,12 @@ class HttpAnswers:
             stored = self._objects.get(image.oid, StoredAnswer)
             if stored is None or stored.is_expired(now):
                 self._objects.delete(image.oid, StoredAnswer.KIND)
-        is_last = len(images) < SCAN_PAGE
-        self._after = 0 if is_last else images[-1].oid
-        is_empty = is_last and not self._store.partitions(StoredAnswer.KIND)
-        self._due = inf if is_empty else now + (SCAN_INTERVAL_S if is_last else SCAN_PAUSE_S)
+        if len(images) == SCAN_PAGE:
+            self._after = images[-1].oid
+            self._due = now + SCAN_PAUSE_S
+        else:
+            self._after = 0
+            self._due = now + SCAN_INTERVAL_S if self._store.partitions(StoredAnswer.KIND) else inf
 
     def next_due(self) -> float:
         """Return when to scan the next page, or infinity if there are no answers."""

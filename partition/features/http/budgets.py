@@ -71,7 +71,9 @@ class HttpBudgets:
         """Charge the size of a request's stored answer to its sender's budgets."""
         slot = slot_of_request(request)
         budgets, size = self._admitted.pop(slot, []), self._answers.size(slot)
-        for budget in budgets if size else ():
+        if not size:  # no answer was stored
+            return
+        for budget in budgets:
             cost_s = request.kept_s * (size + OVERHEAD_BYTES) / budget.size
             level = self._level(budget, request.kept_s, now) + cost_s
             self._buckets.fill(budget.key, level, now)

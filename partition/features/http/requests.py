@@ -101,7 +101,8 @@ class HttpRequests:
 
     def request(self, source: RequestSource, body: bytes) -> None:
         """Answer a request, or redirect it to the group that does."""
-        http_call, send = _read(body), self._core.reply_sender.send
+        http_call = _read(body)
+        send = self._core.reply_sender.send
         sent = TrackedRequest(http_call.method, http_call.target, http_call.headers, http_call.body)
         route = None
         try:
@@ -124,8 +125,10 @@ class HttpRequests:
         slot = _slot(http_call, route, key, target)
         request = PendingRequest(*slot, source, HTTP, None, key.kept_s, key.content)
         # A gateway's repetition was authenticated the first time, and may itself have revoked its token.
-        if not request.has_key and self._join_earlier(slot, source):
-            return
+        if not request.has_key:
+            is_duplicate = self._join_earlier(slot, source)
+            if is_duplicate:
+                return
         with self._people.request_from(http_call.address):
             try:
                 caller, claims = self._authenticate(http_call, route, target)
@@ -164,11 +167,15 @@ class HttpRequests:
             self._webhooks.track(request, Arrival(route, sent, key_text, target.me or 0, target.name))
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
+        """Create the sender's user object if it is missing, and note that in the request."""
+        if not caller.user:
+            return request
         try:
-            return replace(request, new_user=True) if caller.user and self._users.open(caller) else request
+            is_new = self._users.open(caller)
         except ClientError:
             self._budgets.cancel(request)
             raise
+        return replace(request, new_user=True) if is_new else request
 
     def _join_earlier(self, slot: Slot, source: RequestSource) -> bool:
         """If this duplicates a finished or running request, give `source` its answer and return True."""
@@ -221,10 +228,10 @@ class HttpRequests:
             name = login.user
             me: int = named_id(USER, name)
         elif route.run.signature.me is None:
+            # Without an object, any group can answer, but all retries with one key must reach the same one.
             has_key = key.kept_s > UNKEYED_RETENTION_S
-            return key, Target(
-                partition_of(named_id(HTTP, key.text)) if has_key else core.first_partition, None, ""
-            )
+            partition = partition_of(named_id(HTTP, key.text)) if has_key else core.first_partition
+            return key, Target(partition, None, "")
         else:
             name = str(selection["name"])
             me = target_of(core.plugins, route, name)
@@ -239,8 +246,10 @@ class HttpRequests:
         if answering != core.number:
             return {"elsewhere": answering, "partition": target.partition}
         login = http_call.identity()
-        is_users = login and login.other_names and target.me == named_id(USER, login.user)
-        if is_users and core.dispatcher.user_name(target.me or 0) is None:
+        if login is None or not login.other_names:
+            return None
+        user = named_id(USER, login.user)
+        if target.me == user and core.dispatcher.user_name(user) is None:
             return {"elsewhere": answering, "other_name": True}
         return None
 

@@ -59,16 +59,16 @@ class HttpSteps:
         if stored is None or (progress := stored.progress) is None:
             return False
         core.calls.discard(progress.parked)
-        if not progress.footprint:
+        if not progress.footprint:  # no step has committed anything
             self._answers.forget(request)
             return False
         self._answers.begin(request)
         self._answers.write(request, None, replace(progress, parked=0))
         self._webhooks.continues(request)
         awaited, caller = progress.awaited, progress.caller
-        if progress.result is None:
+        if progress.result is None:  # the awaited call has failed, so repeat it
             core.outcomes.apply_effects(Outcome(effects=[awaited.effect()]), caller, request)
-        else:
+        else:  # the call has committed, so repeat only its `then`
             oid = core.calls.wait(awaited.origin, awaited.then, awaited.arguments, caller, request)
             core.router.send(oid, replace(progress.result, continuation=oid))
         return True
@@ -95,14 +95,16 @@ class HttpSteps:
         body = request.pack(reply_fields(outcome.result), outcome.error)
         is_failure = outcome.error is not None or is_error_response(outcome.result)
         is_resumable = False
+        is_in_ledger = False
         if is_failure:
             is_parked = bool(stored and stored.progress and stored.progress.parked)
-            self._webhooks.failed(
-                request, outcome.error or error_of_response(outcome.result), is_parked=is_parked
-            )
+            error = outcome.error or error_of_response(outcome.result)
+            self._webhooks.failed(request, error, is_parked=is_parked)
+        else:
+            is_in_ledger = self._webhooks.succeeded(request, body)
         if request.has_key and is_failure:
             is_resumable = self._suspend(outcome, request, stored, body)
-        elif not is_failure and self._webhooks.succeeded(request, body):
+        elif is_in_ledger:  # which answers its duplicates from now on
             self._answers.forget(request)
         elif request.has_key or outcome.is_durable or stored is not None:
             self._answers.write(request, body)
@@ -124,7 +126,8 @@ class HttpSteps:
         if awaited is None:
             return  # only steps that change nothing wait for a thread
         progress = None
-        if request.has_key and (stored is None or stored.progress is not None):
+        has_unknown_steps = stored is not None and stored.progress is None  # see `_suspend`
+        if request.has_key and not has_unknown_steps:
             footprint = footprint_of(outcome, self._core.plugins.kinds)
             if stored is not None and stored.progress is not None:
                 footprint |= stored.progress.footprint

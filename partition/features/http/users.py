@@ -50,9 +50,8 @@ class HttpUsers:
         roles = grant.roles | self._sessions.roles.of(user)
         if GUEST_ROLE in roles:
             raise ClientError("forbidden", "guests need a session: connect as a client")
-        return Caller(
-            user=user, session=0, name=name, roles=roles, http=True, build=login.build
-        ), grant.claims
+        caller = Caller(user=user, session=0, name=name, roles=roles, http=True, build=login.build)
+        return caller, grant.claims
 
     def open(self, caller: Caller) -> bool:
         """Create the caller's object if it is missing; ClientError if that is refused.

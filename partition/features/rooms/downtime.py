@@ -74,7 +74,7 @@ class Downtime:
         """The gateways that are connected to this worker."""
         self._waiting: set[int] = set()
         """The objects of the rooms that are still paused."""
-        self._polled_at, self._until = 0.0, 0.0
+        self._polled_at, self._grace_ends = 0.0, 0.0
         self._was_restart = False
 
     def load(self) -> None:
@@ -110,7 +110,9 @@ class Downtime:
                 self._candidates.pop(oid, None)
         outages = self._outages.unfinished
         paused_since = self._outages.paused_since
-        if self._candidates or self._unchecked or outages or paused_since or self._has_connections():
+        may_have_deadline = self._candidates or self._unchecked
+        owes_time = outages or paused_since
+        if may_have_deadline or owes_time or self._has_connections():
             stored = StoredTime(self._turn.now, outages, paused_since)
             if stored != self._stored:
                 self._stored = stored
@@ -137,10 +139,13 @@ class Downtime:
         """Record the time, and unpause the rooms whose members have reconnected."""
         now = self._turn.now
         if not self._gateways:
-            self._until = now + RECONNECT_GRACE_S
+            self._grace_ends = now + RECONNECT_GRACE_S
         if self._waiting and now - self._polled_at >= POLL_INTERVAL_S:
-            since, self._polled_at = self._polled_at, now
-            self._waiting = {oid for oid in self._waiting if now < self._until and self._awaits_members(oid)}
+            since = self._polled_at
+            self._polled_at = now
+            self._waiting = {
+                oid for oid in self._waiting if now < self._grace_ends and self._awaits_members(oid)
+            }
             # Maintenance already adds this time to the paused rooms.
             self._delay({oid for oid in self._waiting if not self._pauses.is_object_paused(oid)}, since)
         if self._outages.unfinished:
@@ -188,16 +193,23 @@ class Downtime:
             return
         self._outages.unfinished = stored.outages or ()
         self._outages.paused_since = stored.paused_since
-        viewers = (viewer for room in self._occupied() for viewer in room.viewers.values())
-        is_current = stored.outages is not None or any(
-            viewer.lost or viewer.binding != NOT_CONNECTED for viewer in viewers
-        )
-        since = stored.at if is_current else now
+        since = stored.at if self._was_kept_current(stored) else now
         self._add_outage(since, for_all=stored.outages is not None)
         if since != now:
             self._was_restart = abs(now - since) > RESTART_S
-            self._waiting, self._until = {room.object for room in self._occupied()}, now + RECONNECT_GRACE_S
+            self._waiting, self._grace_ends = (
+                {room.object for room in self._occupied()},
+                now + RECONNECT_GRACE_S,
+            )
         self.record_time()
+
+    def _was_kept_current(self, stored: StoredTime) -> bool:
+        """Whether the former primary updated this time until it stopped, so that the outage began then."""
+        if stored.outages is not None:
+            return True
+        # In the format of 0.5.0, the time can be days old if nobody was connected.
+        viewers = (viewer for room in self._occupied() for viewer in room.viewers.values())
+        return any(viewer.lost or viewer.binding != NOT_CONNECTED for viewer in viewers)
 
     def skip_pause(self, since: float) -> None:
         """Extend the deadlines by a stop in a debugger, which has lasted until now."""
@@ -226,12 +238,15 @@ class Downtime:
     def _awaits_members(self, oid: int) -> bool:
         """Whether a member that lost its connection in the outage has yet to reconnect."""
         room = self._rooms.of_object(oid)
-        return room is not None and any(
-            viewer.lost and self._was_restart
-            if viewer.binding == NOT_CONNECTED
-            else viewer.binding[0] not in self._gateways
-            for viewer in room.viewers.values()
-        )
+        if room is None:
+            return False
+        for viewer in room.viewers.values():
+            if viewer.binding == NOT_CONNECTED:
+                if viewer.lost and self._was_restart:  # see RESTART_S
+                    return True
+            elif viewer.binding[0] not in self._gateways:  # it looks connected, but its gateway is not back
+                return True
+        return False
 
     def _delay(self, rooms: set[int], since: float) -> None:
         """Add the time elapsed after `since` to the deadlines that had not passed by then."""

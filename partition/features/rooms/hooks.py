@@ -89,15 +89,18 @@ class RoomHooks:
             invocation.error = quarantine_error(method.name)
         outcome = self._executor.execute(invocation, hook)
         self._outcomes.save_transients(room.object)
-        if outcome is None:
+        if outcome is None:  # the executor has stored the hook; `_resume` releases the room
             room.transactions += 1
             self._rooms.write(room)
         else:
             self._outcomes.apply(outcome, caller)
-        fallback = None if kind is None or is_quarantined else kind.hooks.get(f"{hook.name} failed")
-        if fallback is None or invocation.error is None:
+        if kind is None or is_quarantined or invocation.error is None:
             return
-        if outcome is not None:
+        # A hook can declare a fallback, which `room_assembly` lists under this name.
+        fallback = kind.hooks.get(f"{hook.name} failed")
+        if fallback is None:
+            return
+        if outcome is not None:  # the hook gets no further attempt
             self._attempt(room, RoomHook(room.name, f"{hook.name} failed", hook.user, hook.member), False)
         elif not isinstance(invocation.error, Blocked):  # the hook's next attempt includes it
             self._outcomes.run(Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members), hook)
@@ -109,9 +112,9 @@ class RoomHooks:
         """
         failed = self._failed(room, user)
         for entry in failed:
-            if not (
-                self._router.without_hooks or entry.work.needs_operator(entry.failure)
-            ) and entry in self._failed(room, user):
+            if self._router.without_hooks or entry.work.needs_operator(entry.failure):
+                continue
+            if entry in self._failed(room, user):  # unless the attempt before it has ended it
                 self._executor.retries.resume(entry, NoCrashGuard())
         return len(self._failed(room, user)) < len(failed)
 

@@ -72,35 +72,65 @@ class Joins:
         if room is not None and kind is not PLAIN and not room.kind:
             self._members.close_now(room)  # it was a plain room before the plugin declared its kind
             room = self._rooms.get(join.room)
-        if room is not None and room.transactions and self._makes_way(room, kind, join):
-            self._router.send(room.oid, replace(join, has_waited=True))  # behind the end of the room
-            return
-        secret = self._members.secret_of(room, kind)
-        outcome = Outcome(error=self._router.quarantined)
-        if outcome.error is None and join.question is not None:
-            outcome.error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
-        is_member = room is not None and _is_member(room, join)
-        watches = not is_member and kind.is_spectator_join(join.fields)
-        if outcome.error is None and not is_member:
-            admit = self._admit_spectator if watches else self._admit
-            if (decision := admit(room, kind, join, secret)) is None:
+        if room is not None and room.transactions:
+            may_end = self._clear_failed_work(room, kind, join)
+            if may_end:
+                self._router.send(room.oid, replace(join, has_waited=True))  # behind the end of the room
                 return
-            outcome = decision
-            if outcome.error is not None and not outcome.is_raised:  # a failed `Result` keeps the changes
+        secret = self._members.secret_of(room, kind)
+        error = self._router.quarantined
+        if error is None and join.question is not None:  # a client has asked, not a plugin
+            error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
+        if error is not None:
+            self._finish(room, kind, join, Outcome(error=error), secret)
+        elif room is not None and _is_member(room, join):
+            # For example, a member opens a second tab. That needs no seat, and `on_join` does not run again.
+            if not join.search:
+                error = self._difference(room, join)
+            self._finish(room, kind, join, Outcome(error=error), secret)
+        else:
+            self._join_newcomer(room, kind, join, secret)
+
+    def _join_newcomer(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> None:
+        """Let the rules and the game decide about a user who is not a member."""
+        watches = kind.is_spectator_join(join.fields)
+        if watches:
+            outcome = self._admit_spectator(room, kind, join, secret)
+        else:
+            outcome = self._admit(room, kind, join, secret)
+        if outcome is None:
+            return  # the handler waits, and the executor delivers the join again
+        if outcome.error is not None:
+            if not outcome.is_raised:  # a failed `Result` keeps the changes
                 self._outcomes.apply(outcome, join.caller)
                 room = self._rooms.get(join.room)
-            if outcome.error and join.search and not (watches or _is_final(room, join, outcome.error)):
+            is_matchmaking = join.search and not watches
+            if is_matchmaking and not _is_final(room, join, outcome.error):
                 self._continue_search(room, join, outcome.error)
                 return
-        elif outcome.error is None and room is not None and not join.search:
-            outcome.error = self._difference(room, join)
+        self._finish(room, kind, join, outcome, secret, watches=watches)
+
+    def _finish(
+        self,
+        room: Room | None,
+        kind: RoomKind,
+        join: Join,
+        outcome: Outcome,
+        secret: str,
+        *,
+        watches: bool = False,
+    ) -> None:
+        """Let the session in or refuse it, and tell matchmaking how many seats are left."""
         if outcome.error is None:
-            room = room or self._members.open(join.room, kind, join.search, secret)
+            if room is None:
+                room = self._members.open(join.room, kind, join.search, secret)
             self._enter(room, kind, join, outcome, watches=watches)
         else:
             self._refuse(room, join, outcome.error)
-        search = join.search or (room.search if room is not None else 0)
-        self._members.seats.report(join.room, search, answered=bool(join.search))
+        if join.search:
+            self._members.seats.report(join.room, join.search, answered=True)
+        elif room is not None:
+            self._members.seats.report(join.room, room.search)
 
     def _watch_object(self, join: Join) -> None:
         """Make a session a spectator of a watch room."""
@@ -115,10 +145,12 @@ class Joins:
             or self._watches.refusal(join)
         )
         room = self._rooms.get(join.room)
-        if error is None:
-            self._enter(room or self._rooms.open(join.room), PLAIN, join, Outcome(), watches=True)
-        else:
+        if error is not None:
             self._refuse(room, join, error)
+            return
+        if room is None:
+            room = self._rooms.open(join.room)
+        self._enter(room, PLAIN, join, Outcome(), watches=True)
 
     def _continue_search(self, room: Room | None, join: Join, error: ClientError) -> None:
         """Try the next room after this one has refused the user."""
@@ -134,8 +166,10 @@ class Joins:
     def _admit(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome | None:
         """Apply the rules and run `on_join`; the outcome has an error if the user cannot join."""
         refusal = self._refusal(room, kind, join)
-        if refusal is not None or kind.join is None or kind.create is None or kind.kind is None:
+        if refusal is not None:
             return Outcome(error=refusal)
+        if kind.join is None or kind.create is None or kind.kind is None:
+            return Outcome()  # a plain room has no handler to ask
         if room is None:
             for criterion in kind.by:
                 if criterion.required and criterion.name not in join.by:
@@ -175,18 +209,26 @@ class Joins:
         """Run the handler of a join. Returns None if the join waits."""
         return self._outcomes.executor.execute(invocation, replace(join, has_waited=True))
 
-    def _makes_way(self, room: Room, kind: RoomKind, join: Join) -> bool:
-        """Clear the failed work that is in the way of a join. Returns whether the room may now end."""
-        has_recovered = join.user not in room.users and self._members.hooks.retry_now(room, join.user)
-        is_wanted = join.create and not (join.search or kind.is_spectator_join(join.fields))
-        if not (self._members.is_over(room) and is_wanted and self._refusal(room, kind, join)):
+    def _clear_failed_work(self, room: Room, kind: RoomKind, join: Join) -> bool:
+        """Clear the failed work that is in the way of a join. Returns whether the room may now end.
+
+        For example, a finished match still exists because its `on_leave` is parked, and a player wants to
+        start a new one under the same name.
+        """
+        has_recovered = False
+        if join.user not in room.users:
+            has_recovered = self._members.hooks.retry_now(room, join.user)
+        wants_name = join.create and not join.search and not kind.is_spectator_join(join.fields)
+        if not wants_name or not self._members.is_over(room):
             return False
-        is_freed = self._members.hooks.free_name(room)
+        if self._refusal(room, kind, join) is None:
+            return False  # the user can join the room as it is
+        has_discarded = self._members.hooks.free_name(room)
         self._members.overdue.release(room)
-        return is_freed or has_recovered
+        return has_discarded or has_recovered
 
     def _memory_refusal(self, kind: RoomKind, join: Join) -> ClientError | None:
-        """Other new rooms are checked with the object that their handler creates."""
+        """Refuse a new plain room at the memory limit. Other rooms are checked with their new object."""
         dispatcher = self._outcomes.dispatcher
         if kind is PLAIN and dispatcher.memory is not None:
             try:
@@ -201,8 +243,9 @@ class Joins:
         if is_new_match and (draining := self._drains.refusal(kind.name)):
             return draining
         if room is None:
-            gone = ClientError("refused", f"there is no room {join.room}", code=CLOSED)
-            return self._memory_refusal(kind, join) if join.create else gone
+            if not join.create:
+                return ClientError("refused", f"there is no room {join.room}", code=CLOSED)
+            return self._memory_refusal(kind, join)
         if room.kind != kind.name:
             return ClientError("unavailable", f"{room.name}: the plugin of this room is not attached")
         if join.search not in (0, room.search):
@@ -213,21 +256,25 @@ class Joins:
             return ClientError("refused", f"{room.name} is being closed", code=CLOSED)
         declared = kind.declared
         seats = self._members.seats
-        is_expected = join.user in seats.expected(room)
-        if room.started and not declared.late and join.user not in room.former and not is_expected:
+        has_reservation = join.user in seats.expected(room)
+        may_join_late = declared.late or join.user in room.former or has_reservation
+        if room.started and not may_join_late:
             return ClientError("refused", f"{room.name} has started", code="started")
-        if (
-            declared.max_members is not None
-            and seats.taken(room) + seats.needed(room, join) > declared.max_members
-        ):
-            return ClientError("refused", f"{room.name} is full", code="full")
+        if declared.max_members is not None:
+            free_seats = declared.max_members - seats.taken(room)
+            if seats.needed(room, join) > free_seats:
+                return ClientError("refused", f"{room.name} is full", code="full")
         return self._difference(room, join)
 
     def _difference(self, room: Room, join: Join) -> ClientError | None:
         """Return an error if the join's matchmaking criteria (`by`) do not match the room."""
-        live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
+        if not join.by:
+            return None
+        live = self._outcomes.dispatcher.store.live(room.object)
+        if live is None:
+            return None
         for name, value in join.by.items():
-            if name in join.fields and live is not None and live.__dict__.get(name, value) != value:
+            if name in join.fields and live.__dict__.get(name, value) != value:
                 return ClientError("refused", f"{room.name} has a different {name}", code=DIFFERENT)
         return None
 
@@ -239,30 +286,13 @@ class Joins:
         if kind.kind is not None:
             self._outcomes.save_transients(room_object_id(join.room))
         is_new, was_online = join.user not in room.users, room.is_online(join.user)
-        known = None if is_new else room.member(join.user).profile
+        former_profile = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)
         viewer = self._rooms.add(
             room, replace(self._viewer(room, former, join, outcome, watches), watches=watches)
         )
         self._guests.invite(room.name, join.user)  # a user whom a plugin has added may come back
-        answer: Message = {"seq": room.history.last}
-        if room.kind:
-            answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
-        elif room.watched:
-            answer = {"room": room.name, **answer, "key": format_oid(room.watched)}
-        elif not room.name.isascii():  # the client may have sent another form of this name
-            answer["room"] = room.name
-        body = join.question.pack_reply(answer) if join.question is not None else b""
-        # The state is sent once per connection (and again when a spectator becomes a member). The history is
-        # sent once per membership.
-        self._shared.send_initial_state(
-            room,
-            viewer,
-            has_state=former is not None and former.binding == join.binding and former.watches == watches,
-            history=join.history if former is None else 0,
-            reply=(join.question.source, body) if join.question is not None and not join.search else None,
-        )
-        self._answer(join, body, inside=True)
+        self._welcome(room, join, viewer, former)
         if watches:
             self._outcomes.apply_effects(outcome, join.caller)
             return
@@ -280,7 +310,29 @@ class Joins:
             self._members.start_if_ready(room, is_first=len(room.users) == 1)
         elif not was_online:
             self._members.on_reconnect(room, join.user)
-        self._members.check_profile(room, join.user, known)
+        self._members.check_profile(room, join.user, former_profile)
+
+    def _welcome(self, room: Room, join: Join, viewer: Viewer, former: Viewer | None) -> None:
+        """Send the reply, the state and the history. `former` is the session's viewer before this join."""
+        answer: Message = {"seq": room.history.last}
+        if room.kind:
+            answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
+        elif room.watched:
+            answer = {"room": room.name, **answer, "key": format_oid(room.watched)}
+        elif not room.name.isascii():  # the client may have sent another form of this name
+            answer["room"] = room.name
+        body = b""
+        reply = None
+        if join.question is not None:
+            body = join.question.pack_reply(answer)
+            if not join.search:  # see `_answer`
+                reply = join.question.source, body
+        # The state is sent once per connection (and again when a spectator becomes a member). The history is
+        # sent once per membership.
+        has_state = former is not None and former.binding == join.binding and former.watches == viewer.watches
+        history = join.history if former is None else 0
+        self._shared.send_initial_state(room, viewer, has_state=has_state, history=history, reply=reply)
+        self._answer(join, body, inside=True)
 
     def _viewer(
         self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool
@@ -292,17 +344,21 @@ class Joins:
         if known is not None and known.watches and not watches:
             # A spectator who becomes a member starts like any new member.
             known = next((other for other in room.viewers_of_user(join.user) if not other.watches), None)
-        view, follow = (known.view, known.follow) if known is not None else (None, None)
-        if view is None and (former is None or known is not former):
+        view = known.view if known is not None else None
+        follow = known.follow if known is not None else None
+        is_repeated_join = former is not None and known is former
+        if view is None and not is_repeated_join:
             view = join.view
-        for effect in outcome.effects:
+        for effect in outcome.effects:  # what `on_join` sets overrides the client's wish
             if isinstance(effect, SetView) and effect.user == join.user:
-                view, follow = view if effect.follow else effect.view, effect.follow
+                follow = effect.follow
+                if not follow:
+                    view = effect.view
         if follow is not None:
             view = followed_view(self._outcomes.dispatcher.store.live(room.object), follow, view)
         since = max(0, room.history.last - join.history)
-        if former is not None:
-            since = since if former.since is None else former.since
+        if former is not None and former.since is not None:
+            since = former.since
         return Viewer(
             oid=former.oid if former is not None else 0,
             session=join.session,
@@ -365,5 +421,7 @@ def _is_member(room: Room, join: Join) -> bool:
 
 
 def _is_final(room: Room | None, join: Join, error: ClientError) -> bool:
-    """Whether trying another room is pointless: all would answer the same, or even a new one refused."""
-    return error.error != "refused" or error.code == DRAINING or (room is None and join.create)
+    """Whether it is pointless for matchmaking to try another room."""
+    if error.error != "refused" or error.code == DRAINING:
+        return True  # all rooms would answer the same
+    return room is None and join.create  # even a new room has refused the user

@@ -138,9 +138,10 @@ class Members:
     def free_seat(self, room: Room, kind: RoomKind) -> None:
         """Remove a lost member if a new member has taken its seat."""
         max_members = kind.declared.max_members
-        if max_members is not None and len(room.users) > max_members:
-            for user in room.lost_users()[:1]:
-                self.remove_user(room, user)
+        if max_members is None or len(room.users) <= max_members:
+            return
+        if lost := room.lost_users():
+            self.remove_user(room, lost[0])
 
     # --- members ---
 
@@ -196,27 +197,25 @@ class Members:
         room = self._rooms.get(effect.room)
         if not effect.join and room is not None and effect.user in room.users:
             self.remove_user(room, effect.user)
-        else:
-            continuation = self._calls.wait(
-                effect.origin, effect.then, effect.arguments, caller, request if effect.deferred else None
-            )
-            if self._refuse_large_party(effect, continuation):
-                return
-            origin_room = self._rooms.of_object(effect.origin) if effect.others else None
-            party = [(user, _session_of(origin_room, user)) for user in effect.others]
-            session = caller.session if effect.deferred else _session_of(origin_room, effect.user)
-            self._router.send_first(
-                effect.user,
-                Move(
-                    user=effect.user,
-                    room=effect.room,
-                    join=effect.join,
-                    fields=effect.fields,
-                    party=party,
-                    continuation=continuation,
-                    session=session,
-                ),
-            )
+            return
+        waiting_request = request if effect.deferred else None
+        continuation = self._calls.wait(effect.origin, effect.then, effect.arguments, caller, waiting_request)
+        if self._refuse_large_party(effect, continuation):
+            return
+        # When a lobby sends a party into a match, only the sessions that are in that lobby should follow.
+        origin_room = self._rooms.of_object(effect.origin) if effect.others else None
+        party = [(user, _session_of(origin_room, user)) for user in effect.others]
+        session = caller.session if effect.deferred else _session_of(origin_room, effect.user)
+        move = Move(
+            user=effect.user,
+            room=effect.room,
+            join=effect.join,
+            fields=effect.fields,
+            party=party,
+            continuation=continuation,
+            session=session,
+        )
+        self._router.send_first(effect.user, move)
 
     def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
         """Refuse a party that fits into no room of the kind, and return whether it was refused."""
@@ -273,13 +272,16 @@ class Members:
 
     def _on_leave(self, leave: Leave) -> None:
         room = self._inputs.flush(leave.room)
-        # A player who resigns and leaves at once must still be a member when the call runs.
-        if room and not leave.removed and self._outcomes.executor.wait_behind_requests(room.object, leave):
-            return
-        viewer = room.viewers.get(leave.session) if room is not None else None
-        # A leave that was delayed past a later join of the same session must not cancel that join.
-        if room is not None and viewer is not None and viewer.number <= leave.number:
-            self.leave(room, viewer, REMOVED if leave.removed else "")
+        if room is not None:
+            if not leave.removed:
+                # A player who resigns and leaves at once must still be a member when the call runs.
+                is_waiting = self._outcomes.executor.wait_behind_requests(room.object, leave)
+                if is_waiting:
+                    return
+            viewer = room.viewers.get(leave.session)
+            # A leave that was delayed past a later join of the same session must not cancel that join.
+            if viewer is not None and viewer.number <= leave.number:
+                self.leave(room, viewer, REMOVED if leave.removed else "")
         if leave.question is not None:
             self._outcomes.replies.reply(leave.question, {}, durable=True)
 
@@ -301,15 +303,16 @@ class Members:
     def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
         """Handle the departure of a member's last session."""
         kind = self.seats.kind_of(room)
-        if kind is None:
+        if kind is None:  # `_run_missed_leaves` tells the plugin when it is attached again
             room.left.append((user, member.name, member.is_bot))
             self._left[room.name] = None
             self._rooms.write(room)
         elif room.started and not kind.declared.late and not reason:
-            room.former.append(user)
+            room.former.append(user)  # a member who left by choice may return, unlike one who was removed
             self._rooms.write(room)
         self.hooks.run(room, "on_leave", user, member)
-        if room.users or room.closing or kind is None or kind.declared.kept_s:
+        is_kept_empty = kind is None or kind.declared.kept_s
+        if room.users or room.closing or is_kept_empty:
             self.seats.report(room.name, room.search)
         elif room.spectators:
             self.close_now(room)
@@ -330,9 +333,13 @@ class Members:
         `is_first` means that the first member has just joined, which starts the wait.
         """
         kind = self.seats.kind_of(room)
-        if room.expected and self.seats.forget(room):
-            self.seats.report(room.name, room.search)
-        if kind is None or kind is PLAIN or room.started or room.closing:
+        if room.expected:
+            has_freed_seats = self.seats.forget(room)
+            if has_freed_seats:
+                self.seats.report(room.name, room.search)
+        if kind is None or kind is PLAIN:
+            return
+        if room.started or room.closing:
             return
         declared, now = kind.declared, self._turn.now
         if is_first:
@@ -340,13 +347,17 @@ class Members:
             if declared.wait_s:
                 heappush(self._starting, (room.start_at, room.name))
             self._rooms.write(room)
-        if declared.wait_s is None or room.expected:
+        if declared.wait_s is None:  # the game starts such a room itself
+            return
+        if room.expected:  # the rest of a party is on its way
             return
         if room.kind in self._drains.reasons or self._pauses.is_paused(room):
             return
         lost = room.lost_users()
-        count = len(room.users) - len(lost)
-        if count != declared.max_members and not (count >= declared.min_members and now >= room.start_at):
+        online = len(room.users) - len(lost)
+        is_full = online == declared.max_members
+        may_start_with_fewer = online >= declared.min_members and now >= room.start_at
+        if not is_full and not may_start_with_fewer:
             return
         room.started = True
         self._rooms.write(room)
@@ -407,15 +418,23 @@ class Members:
 
     def is_over(self, room: Room) -> bool:
         """Whether a room ends as soon as its transactions do."""
+        if room.viewers:
+            return False
+        if room.closing:
+            return True
         kind = self.seats.kind_of(room)
-        return not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s))
+        return kind is not None and not kind.declared.kept_s
 
     def cancel_late_timer(self, oid: int, name: str) -> None:
         """Cancel a timer that has just been set, if its room should have ended; see `overdue_work`."""
         room = self._rooms.with_transactions(oid)
         if room is None or not self.is_over(room):
             return
-        if (timer := self._outcomes.timers.find(oid, name)) and self.overdue.close_if_failed(room):
+        timer = self._outcomes.timers.find(oid, name)
+        if timer is None:
+            return
+        is_closed = self.overdue.close_if_failed(room)
+        if is_closed:
             self._outcomes.timers.remove(timer)
 
     def close_now(self, room: Room) -> None:
@@ -440,12 +459,13 @@ class Members:
         # A room without an object has 0 there, which is also the target of all failed work without one.
         has_object = room.object != 0 and room.object in self._outcomes.dispatcher.store
         if has_object and not (room.transactions or room.has_ended):
+            # Both `hold` and an `on_end` that fails or borrows can raise `room.transactions`.
             self.overdue.hold(room)
             if not room.transactions:
                 self.hooks.run(room, "on_end")
                 room.closing = room.has_ended = True
         self._closing.pop(room.name, None)
-        if room.transactions:
+        if room.transactions:  # `_on_release` comes back here
             self.overdue.stop_timers(room)
             self._rooms.await_transactions(room)
             self.seats.report(room.name, room.search)
@@ -469,8 +489,9 @@ class Members:
         """Start the rooms that have waited long enough, and continue to close large ones."""
         while self._starting and self._starting[0][0] <= self._turn.now:
             self._run_timed(guard, heappop(self._starting)[1], "start of room", self.start_if_ready)
-        for name in self.overdue.take_finished() if self.overdue.due <= self._turn.now else ():
-            self._run_timed(guard, name, "end of room", self.overdue.release)
+        if self.overdue.due <= self._turn.now:
+            for name in self.overdue.take_finished():
+                self._run_timed(guard, name, "end of room", self.overdue.release)
         left, self._left = self._left, {}
         for name in left:
             self._run_timed(guard, name, "leaves of room", self._run_missed_leaves)
@@ -490,14 +511,15 @@ class Members:
                 self.hooks.run(room, "on_leave", user, gone)
 
     def _run_timed(self, guard: CrashGuard, name: str, what: str, action: Callable[[Room], None]) -> None:
-        """Run timed work in a room if its plugin is attached. Otherwise `load` reschedules it on
-        attachment.
-        """
+        """Run timed work in a room, under the crash guard."""
         room = self._rooms.get(name)
-        kind = self.seats.kind_of(room) if room is not None else None
-        if room is not None and kind is not None:
-            key = guard_key(what, name, *((kind.join.plugin, kind.join.version) if kind.join else ()))
-            self._router.run_timed(guard, key, what, partial(action, room))
+        if room is None:
+            return
+        kind = self.seats.kind_of(room)
+        if kind is None:
+            return  # `load` schedules the work again when the plugin is attached
+        code = (kind.join.plugin, kind.join.version) if kind.join else ()
+        self._router.run_timed(guard, guard_key(what, name, *code), what, partial(action, room))
 
     def delete_unused(self, guard: CrashGuard) -> bool:
         """Delete rooms that have had no members for long enough; False if some are left for the next tick."""
@@ -522,5 +544,6 @@ class Members:
 
 def _session_of(room: Room | None, user: int) -> int:
     """Return a user's session in a room, preferring a connected one, or 0 if it has none."""
-    viewers = room.users.get(user, {}).values() if room is not None else ()
-    return max(viewers, key=lambda viewer: viewer.binding != NOT_CONNECTED).session if viewers else 0
+    if room is None or not room.users.get(user):
+        return 0
+    return max(room.users[user].values(), key=lambda viewer: viewer.binding != NOT_CONNECTED).session

@@ -54,7 +54,10 @@ class OverdueWork:
     def stop_timers(self, room: Room) -> None:
         """Cancel the future and repeating timers of a room whose end is delayed."""
         timers = [timer for timer in self._timers.of_objects({room.object}) if not self._is_owed(timer)]
-        if timers and self.close_if_failed(room):
+        if not timers:
+            return
+        is_closed = self.close_if_failed(room)
+        if is_closed:
             self._cancel(timers)
 
     def close_if_failed(self, room: Room) -> bool:
@@ -68,6 +71,7 @@ class OverdueWork:
         return room.closing
 
     def _is_owed(self, timer: Timer) -> bool:
+        """Whether a timer must still run before its room ends."""
         return not timer.every_s and self._is_overdue(timer)
 
     def _is_overdue(self, timer: Timer) -> bool:

@@ -53,19 +53,24 @@ class RoomRequests:
 
     def _on_send(self, send: Send) -> None:
         """Number an event, store it and send it to every viewer."""
-        room, error, reply = self._rooms.get(send.room), None, Message()
-        if room is None and (
-            self._outcomes.plugins.room_kind(send.room) is not PLAIN or is_watch_room(send.room)
-        ):
+        room = self._rooms.get(send.room)
+        error = None
+        reply: Message = {}
+        if room is None and not self._is_plain(send.room):  # only a plain room is opened by an event
             error = ClientError("not_found", f"there is no room {send.room}")
-        elif send.question is not None:
+        elif send.question is not None:  # a client sends it, not a plugin
             error = _not_a_member(room, send.room, send.question.session)
-            if room is not None and room.kind and error is None:
+            if error is None and room is not None and room.kind:
                 error = ClientError("forbidden", f"clients can only call the methods of {room.name}")
         if error is None:
-            reply = {"seq": self._publish(room or self._rooms.open(send.room), send)}
+            if room is None:
+                room = self._rooms.open(send.room)
+            reply["seq"] = self._publish(room, send)
         if send.question is not None:
             self._outcomes.replies.reply(send.question, reply, error, durable=True)
+
+    def _is_plain(self, name: str) -> bool:
+        return self._outcomes.plugins.room_kind(name) is PLAIN and not is_watch_room(name)
 
     def _publish(self, room: Room, send: Send) -> int:
         # A newcomer must get its initial state first, and then this event as a live one.
@@ -76,7 +81,9 @@ class RoomRequests:
         room.history.add(body)
         for gateway, connections in room.connections().items():
             self._turn.output(gateway, connections, OutputKind.EVENT, body)
-        for bot in () if send.bot else list(room.listeners.values()):
+        if send.bot:
+            return seq  # or two bots could answer each other forever
+        for bot in list(room.listeners.values()):
             self._router.send(
                 bot.session,
                 Hear(session=bot.session, room=room.name, sender=sender, seq=seq, fields=send.fields),
@@ -94,29 +101,43 @@ class RoomRequests:
     def _on_call(self, call: CallRoom) -> None:
         """Run a room method for a member."""
         self._turn.send_postponed()  # a newcomer must get the state from before this call
-        if call.question is None and self._queue_as_input(call):
-            return
-        room, caller = self._inputs.flush(call.room), call.caller
-        kind = self._outcomes.plugins.rooms.get(room.kind) if room is not None else None
-        method = kind.methods.get(call.method) if kind is not None else None
+        if call.question is None:  # the call of a fast method, which has been acknowledged already
+            is_queued = self._queue_as_input(call)
+            if is_queued:
+                return
+        room = self._inputs.flush(call.room)
+        caller = call.caller
         error = self._router.quarantined or _not_a_member(room, call.room, caller.session)
-        if error is None and method is None:
-            error = ClientError("unknown_method", f"{call.room} has no method {call.method}")
-        if error is None and room is not None and caller.session in room.spectators:
-            error = ClientError("forbidden", f"spectators of {call.room} cannot call {call.method}")
-        if error is not None or room is None or method is None:
-            self._outcomes.apply(Outcome(error=error), caller, call.question)
+        if error is not None:
+            self._refuse(call, error)
+            return
+        assert room is not None, "it has a member"
+        kind = self._outcomes.plugins.rooms.get(room.kind)
+        method = kind.methods.get(call.method) if kind is not None else None
+        if method is None:
+            self._refuse(call, ClientError("unknown_method", f"{call.room} has no method {call.method}"))
+            return
+        if caller.session in room.spectators:
+            reason = f"spectators of {call.room} cannot call {call.method}"
+            self._refuse(call, ClientError("forbidden", reason))
             return
         members = (room.member(caller.user),)
         invocation = Invocation(policies.REQUEST, method, room.object, caller, call.arguments, members)
         self._outcomes.run(invocation, call, call.question)
 
+    def _refuse(self, call: CallRoom, error: ClientError) -> None:
+        self._outcomes.apply(Outcome(error=error), call.caller, call.question)
+
     def _queue_as_input(self, call: CallRoom) -> bool:
         """Queue a call to a fast method with the room's inputs. Return False if it cannot run."""
         room = self._rooms.get(call.room)
-        viewer = room.viewers.get(call.caller.session) if room is not None else None
+        if room is None or self._router.quarantined:
+            return False
+        viewer = room.viewers.get(call.caller.session)
+        if viewer is None or viewer.watches:
+            return False
         method = self._outcomes.plugins.room_method(call.room, call.method)
-        if room is None or viewer is None or viewer.watches or method is None or self._router.quarantined:
+        if method is None:
             return False
         try:
             positional, keywords = method.signature.bind(call.arguments)

@@ -51,7 +51,9 @@ class Seats:
     def free(self, room: Room, kind: RoomKind) -> int:
         """Return how many more users a room would admit, or 0 if its kind has no limit."""
         declared = kind.declared
-        if declared.max_members is None or room.closing or (room.started and not declared.late):
+        if declared.max_members is None or room.closing:
+            return 0
+        if room.started and not declared.late:
             return 0
         return declared.max_members - self.taken(room)
 
@@ -59,32 +61,31 @@ class Seats:
         """Return how many seats are unavailable to a new user."""
         present = len(room.users)
         if not room.started and not self._pauses.is_paused(room):
-            present -= len(room.lost_users())
+            present -= len(room.lost_users())  # before the start, newcomers can displace them
         return present + len(self.expected(room))
 
     def report(self, name: str, search: int, *, answered: bool = False) -> None:
-        """Report a room's free seats to a search. `answered` means that this answers a join from that
-        search.
-        """
-        if search:
-            room = self._rooms.get(name)
-            kind = self.kind_of(room) if room is not None and room.search == search else None
-            free = self.free(room, kind) if room is not None and kind is not None else 0
-            if (
-                room is not None
-                and kind is not None
-                and room.transactions
-                and not (room.viewers or kind.declared.kept_s)
-            ):
-                free = 0  # it would have ended, but has unfinished work
-            if room is not None and not room.is_listed:
-                free = 0
-            self._router.send(
-                search,
-                Report(
-                    search=search, kind=name.partition(":")[0], room=name, free=free, answered=int(answered)
-                ),
-            )
+        """Report a room's free seats to its search, if any. `answered`: this answers a join from there."""
+        if not search:
+            return
+        kind_name = name.partition(":")[0]
+        free = self._offered(name, search)
+        self._router.send(
+            search, Report(search=search, kind=kind_name, room=name, free=free, answered=int(answered))
+        )
+
+    def _offered(self, name: str, search: int) -> int:
+        """Return how many users a search may send to a room."""
+        room = self._rooms.get(name)
+        if room is None or room.search != search or not room.is_listed:
+            return 0
+        kind = self.kind_of(room)
+        if kind is None:
+            return 0
+        would_have_ended = not room.viewers and not kind.declared.kept_s
+        if would_have_ended and room.transactions:  # it exists only for its unfinished work
+            return 0
+        return self.free(room, kind)
 
     # --- parties ---
 
@@ -94,7 +95,8 @@ class Seats:
 
     def needed(self, room: Room, join: Join) -> int:
         """Return how many more seats a joining user and its party need."""
-        return (join.user not in self.expected(room)) + len(self._without_seat(room, join))
+        own_seat = 0 if join.user in self.expected(room) else 1
+        return own_seat + len(self._without_seat(room, join))
 
     def _without_seat(self, room: Room, join: Join) -> list[tuple[int, int]]:
         """Return the party members who are neither in the room nor expected."""
@@ -121,11 +123,8 @@ class Seats:
 
     def forget(self, room: Room, user: int = 0) -> bool:
         """Drop a user's reservation and all expired ones. Return whether any were dropped."""
-        remaining = [
-            reservation
-            for reservation in room.expected
-            if reservation[0] != user and reservation[1] > self._turn.now
-        ]
+        now = self._turn.now
+        remaining = [(other, until) for other, until in room.expected if other != user and until > now]
         if len(remaining) == len(room.expected):
             return False
         room.expected = remaining

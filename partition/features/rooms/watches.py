@@ -46,7 +46,9 @@ MAX_TIMEOUTS: Final = 3
 """A room closes after this many timeouts in a row, or an endless loop would keep stalling the group."""
 
 
-class _Verdict(Enum):
+class _Access(Enum):
+    """What `on_watch` says about one watcher."""
+
     ALLOWED = auto()
     DENIED = auto()
     BLOCKED = auto()
@@ -96,12 +98,12 @@ class Watches:
         oid = watched_id(join.room)
         room = self._rooms.get(join.room)
         viewer = room.viewers.get(join.session) if room is not None else None
-        verdict = self._ask(self._hook_of(oid), oid, join)
-        if verdict is _Verdict.DENIED:
+        access = self._ask(self._hook_of(oid), oid, join)
+        if access is _Access.DENIED:
             if room is not None and viewer is not None:
                 self._members.remove_watchers([(room, viewer)])
             return not_allowed()
-        if verdict is not _Verdict.ALLOWED or (room is not None and room.closing):
+        if access is not _Access.ALLOWED or (room is not None and room.closing):
             reason = "the game cannot check who may watch; try again later"
             return ClientError("overloaded", reason, code="busy", retry_after_ms=round(RETRY_S * 1000))
         watchers = sum(len(each.viewers) for each in self._rooms_of([oid]))
@@ -114,9 +116,11 @@ class Watches:
         if room.closing or self._is_backing_off(room):
             return  # it will hear from the room together with the other watchers
         denied = self._find_denied(room, [viewer])
+        if denied is None:
+            return  # the hook cannot decide now, and the room has become stale
         if denied:
             self._members.remove_watchers([(room, viewer)])
-        elif denied is not None:
+        else:
             self._shared.send_initial_state(room, viewer)
 
     # --- changes ---
@@ -153,11 +157,11 @@ class Watches:
         hook = self._hook_of(room.watched)
         denied = []
         for viewer in viewers:
-            verdict = self._ask(hook, room.watched, viewer)
-            if verdict is _Verdict.DENIED:
+            access = self._ask(hook, room.watched, viewer)
+            if access is _Access.DENIED:
                 denied.append(viewer)
-            elif verdict is not _Verdict.ALLOWED:
-                self._retry_later(room, verdict)
+            elif access is not _Access.ALLOWED:
+                self._retry_later(room, access)
                 return None
         return denied
 
@@ -167,20 +171,20 @@ class Watches:
         kind = plugins.kinds.of_image(image) if image is not None else None
         return plugins.watch_hooks.get(kind.name) if kind is not None else None
 
-    def _ask(self, hook: Method | None, oid: int, watcher: Join | Viewer) -> _Verdict:
+    def _ask(self, hook: Method | None, oid: int, watcher: Join | Viewer) -> _Access:
         if hook is None:
-            return _Verdict.DENIED
+            return _Access.DENIED
         if self._router.without_hooks:
-            return _Verdict.TIMED_OUT  # the hook may be what has crashed the workers
+            return _Access.TIMED_OUT  # the hook may be what has crashed the workers
         # Without the session, a hook sees the same whichever group the watcher is in.
         caller = Caller(user=watcher.user, session=0, name=watcher.name, roles=watcher.roles)
         invocation = Invocation(WATCH, hook, None, caller, positional=(oid,), partition=partition_of(oid))
         error = self._executor.execute_now(invocation).error
         if error is None:
-            return _Verdict.ALLOWED
+            return _Access.ALLOWED
         if isinstance(error, Blocked):
-            return _Verdict.BLOCKED
-        return _Verdict.TIMED_OUT if error.error == "timeout" else _Verdict.DENIED
+            return _Access.BLOCKED
+        return _Access.TIMED_OUT if error.error == "timeout" else _Access.DENIED
 
     def _rooms_of(self, oids: Iterable[int]) -> list[Room]:
         return [room for oid in oids for room in self._rooms.watching.get(oid, {}).values()]
@@ -192,9 +196,9 @@ class Watches:
         self._stale[room.name] = refresh
         self._stale.move_to_end(room.name)
 
-    def _retry_later(self, room: Room, verdict: _Verdict) -> None:
+    def _retry_later(self, room: Room, access: _Access) -> None:
         timeouts = self._stale[room.name].timeouts if room.is_stale else 0
-        if verdict is _Verdict.TIMED_OUT:
+        if access is _Access.TIMED_OUT:
             timeouts += 1
         self._make_stale(room, _Refresh(self._turn.world_time + RETRY_S, timeouts))
 

@@ -39,7 +39,13 @@ from partition.features.sessions.session import Session, caller_of_session
 from partition.kernel.executor import RequestMustWait
 from partition.kernel.waiting.work import Repeat
 from partition.messages.operations import Binding, TransactionEnded
-from partition.messages.pending_requests import PendingRequest, pack_reply, request_key
+from partition.messages.pending_requests import (
+    PendingRequest,
+    RequestKey,
+    RequestSource,
+    pack_reply,
+    request_key,
+)
 from partition.objects.memory import Demand, MemoryLimitReached
 
 USER_REPLY_BYTES: Final = 4 * CACHE_BYTES
@@ -94,17 +100,7 @@ class ClientCalls:
         key = request_key(request_id, source)
         if (cached := session.replies.find(key, source)) is not None:
             # The gateway has resent the call after a failover, or the client after a reconnect.
-            core.reply_sender.repeat(session, cached, source)
-            if msg == "room.join":
-                # The cached reply may say "joined" although the player has since been removed from the room.
-                self._services.sessions.memberships.join_repeated(
-                    session, session.replies[cached], str(message.get("room"))
-                )
-            method = core.plugins.methods.get(msg)
-            if method and (method.callee or method).signature.borrows and session.replies[cached] is None:
-                # The transaction is still running. `session.transaction` is not stored, so a new primary
-                # learns only here that the calls behind this one must wait.
-                session.transaction = key, core.turn.world_time
+            self._repeat_reply(session, message, key, cached, source)
             return
         request = PendingRequest(session.oid, key, source, msg, request_id)
         # Its reply may have been evicted, so running the request could execute it twice.
@@ -116,9 +112,10 @@ class ClientCalls:
             )
             core.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
             return
-        if (session.transaction and self._awaits_transaction(session)) or (
-            msg == "room.join" and self._initial_state_rates.must_wait(session.user)
-        ):
+        if session.transaction and self._awaits_transaction(session):
+            self._held.hold((gateway, connection), sequence, body)
+            return
+        if msg == "room.join" and self._initial_state_rates.must_wait(session.user):
             self._held.hold((gateway, connection), sequence, body)
             return
         if core.dispatcher.memory is not None and (refusal := memory_refusal(core, session, msg, len(body))):
@@ -136,14 +133,34 @@ class ClientCalls:
             self._held.hold((gateway, connection), sequence, body)
             core.executor.wait(blocked.obstacle, self._retry_held((gateway, connection)))
 
+    def _repeat_reply(
+        self, session: Session, message: Message, key: RequestKey, cached: RequestKey, source: RequestSource
+    ) -> None:
+        """Answer a duplicate from the entry `cached` of the reply cache."""
+        core = self._core
+        msg = str(message["msg"])
+        core.reply_sender.repeat(session, cached, source)
+        if msg == "room.join":
+            # The cached reply may say "joined" although the player has since been removed from the room.
+            room = str(message.get("room"))
+            self._services.sessions.memberships.join_repeated(session, session.replies[cached], room)
+        method = core.plugins.methods.get(msg)
+        is_transaction = method is not None and (method.callee or method).signature.borrows
+        if is_transaction and session.replies[cached] is None:
+            # It is still running. `session.transaction` is not stored, so a new primary learns only here
+            # that the calls behind this one must wait.
+            session.transaction = key, core.turn.world_time
+
     def _awaits_transaction(self, session: Session) -> bool:
         """Whether the session's last transaction still holds up its calls. If not, forget it."""
         assert session.transaction is not None
         key, since = session.transaction
         is_pending = key in session.replies and session.replies[key] is None
-        if not (is_pending and 0 <= self._core.turn.world_time - since <= STALLED_LOAN_S):
-            session.transaction = None
-        return session.transaction is not None
+        is_recent = 0 <= self._core.turn.world_time - since <= STALLED_LOAN_S
+        if is_pending and is_recent:
+            return True
+        session.transaction = None
+        return False
 
     def _on_transaction_ended(self, ended: TransactionEnded) -> None:
         session = self._core.sessions.get(ended.session)
@@ -160,13 +177,14 @@ class ClientCalls:
     def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
         core = self._core
         builtin = BUILTINS.get(request.msg)
-        if builtin is None:
-            method = core.dispatcher.plugins.methods.get(request.msg)
-            builtin = ROOM_METHOD if method is not None and method.room else None
-            if method is not None and method.rate_hz and builtin is None and not method.signature.borrows:
+        method = core.dispatcher.plugins.methods.get(request.msg) if builtin is None else None
+        if method is not None:
+            if method.room:
+                builtin = ROOM_METHOD
+            elif method.rate_hz and not method.signature.borrows:
                 # Wait before the rate limit counts the call, or its second attempt would count again.
                 core.executor.hold_if_lent(session.user)
-            if method is not None and (method.callee or method).signature.borrows:
+            if (method.callee or method).signature.borrows:
                 session.transaction = request.key, core.turn.world_time
         if builtin is None:
             arguments = message.copy()

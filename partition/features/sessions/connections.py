@@ -113,14 +113,10 @@ class Connections:
             self._turn.message(gateway, connection, OutputKind.CONFIRM, {}, sequence)
             return
         self._unconfirmed.discard(binding)
-        known = self._sessions.get(oid)
-        error = self._shared.rates.refusal(known.user) if known is not None else None
-        if error is None and known is not None and known.token_index(digest) >= 0:
-            build = read_build(body.get("build"))
-            if (error := self._gate.resume_refusal(known, build, address_in(body))) is None:
-                known.build = build
-        following = str(body["next"])
-        resumed = self._sessions.resume(oid, digest, following, request) if error is None else None
+        error = self._admit_resume(oid, digest, body)
+        resumed = None
+        if error is None:
+            resumed = self._sessions.resume(oid, digest, str(body["next"]), request)
         if resumed is None:
             error = error or ClientError(
                 "session_expired", "the session has ended or the token is no longer valid: log in"
@@ -133,16 +129,39 @@ class Connections:
         session.address, session.has_address = address_in(body), True
         if former is not None:
             close(self._turn, *former, CloseCode.REPLACED, "replaced")
-        had, last, before = body.get("n"), session.events.last, self._turn.size
-        send_binding(self._turn, session, min(had, last) if type(had) is int else last)
+        size_before = self._turn.size
+        last_event = session.events.last
+        last_received = body.get("n")
+        if type(last_received) is int:
+            last_event = min(last_received, last_event)
+        send_binding(self._turn, session, last_event)
         self._shared.user_states.send_own(session)
         fields = {"status": 0, **self._sessions.describe(session)}
         data = pack_reply("session.resume", message.get("id"), fields)
         self._turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
         self._replay_direct(session, body)
-        self._shared.rates.add(session.user, self._turn.size - before)
+        self._shared.rates.add(session.user, self._turn.size - size_before)
         self._resume_rooms(session, body)
         self._presence.mark_online(session)
+
+    def _admit_resume(self, oid: int, digest: str, body: Message) -> ClientError | None:
+        """Apply the rate limit and the gates, and adopt the client's build if they let it in.
+
+        An unknown session or a wrong token passes here, and `SessionRegistry.resume` refuses it.
+        """
+        session = self._sessions.get(oid)
+        if session is None:
+            return None
+        error = self._shared.rates.refusal(session.user)
+        if error is not None:
+            return error
+        if session.token_index(digest) < 0:
+            return None
+        build = read_build(body.get("build"))
+        error = self._gate.resume_refusal(session, build, address_in(body))
+        if error is None:
+            session.build = build
+        return error
 
     def _rebind(self, binding: Binding, oid: int, digest: str, body: Message) -> None:
         """Confirm the session that a gateway reports for one of its connections after a failover."""

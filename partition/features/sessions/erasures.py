@@ -204,7 +204,7 @@ class Erasures:
         next_event = self._rooms.erase_events(user, operation.first)
         next_payment = self._blanking.blank_mentions(user, operation.first)
         following = min(filter(None, (next_event, next_payment)), default=None)
-        if following is None:
+        if following is None:  # this group is done, so the next one follows
             self._jobs.erase(user.user)
             self._outcomes.executor.discarded.erase(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
@@ -212,7 +212,7 @@ class Erasures:
         self._router.send(operation.record, EventsErased(operation.record, following))
 
     def _failing_method(self, user: int) -> str:
-        """Return a method with failed work of the user. That on the user object is discarded."""
+        """Return a method whose failed work the erasure must wait for, or "". Discards hopeless work."""
         executor = self._outcomes.executor
         for entry in executor.retries.of_user(user):
             # The user cannot be borrowed any more, so work that needs it could never succeed.
@@ -292,7 +292,8 @@ class Erasures:
         remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard, again)
         if remaining:
             readers = filter(reads_last_fields, self._outcomes.plugins.deletions)
-            last = record.last if any(method.name in remaining for method in readers) else None
+            needs_last = any(method.name in remaining for method in readers)
+            last = record.last if needs_last else None  # personal data is kept no longer than necessary
             self._store(oid, replace(record, handlers=remaining, last=last))
             if lent:
                 self._await_loan(oid, lent)

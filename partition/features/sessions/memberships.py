@@ -139,7 +139,9 @@ class Memberships:
         searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
         if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
             return
-        if any(kind.kind in every.kinds for every in self._outcomes.plugins.periodic_tasks.values()):
+        tasks = self._outcomes.plugins.periodic_tasks.values()
+        has_ticks = any(kind.kind in task.kinds for task in tasks)
+        if has_ticks:
             reason = f"this user is in {MATCHES_PER_USER} rooms of the kind {kind.name}: leave one first"
             raise ClientError("conflict", reason)
 
@@ -179,18 +181,14 @@ class Memberships:
 
     def _on_joined(self, joined: Joined) -> None:
         """Handle a room's answer to a join."""
-        session, room = self._sessions.get(joined.session), joined.room
-        search = session.searches.get(joined.number) if session is not None and joined.searched else None
-        if joined.inside and joined.searched and (search is None or room in search.left):
-            # The session ended or left while the search was running. Undo the join, unless the session is in
-            # the room through another one.
-            if session is None or not self._sessions.is_in(session, room, joined.number):
-                leave = Leave(room, joined.session, joined.number, removed=True)  # the client has the state
-                self._router.send(room_id(room), leave)
-            self._refuse_left(joined.question, room)
-            if session is not None and search is not None:
-                self._sessions.end_search(session, joined.number)
-                self._start_queued(search)
+        room = joined.room
+        session = self._sessions.get(joined.session)
+        search = None
+        if session is not None and joined.searched:
+            search = session.searches.get(joined.number)
+        is_canceled = joined.searched and (search is None or room in search.left)
+        if joined.inside and is_canceled:
+            self._undo_canceled_search(session, search, joined)
             return
         if session is not None and search is not None:
             self._sessions.end_search(session, joined.number, room if joined.inside else "")
@@ -198,21 +196,39 @@ class Memberships:
             self._outcomes.replies.keep(
                 joined.question, joined.body, is_sent=not joined.searched, later=joined.later
             )
-        if joined.inside and joined.has_waited and (session is None or room not in session.rooms):
-            # The session's leave has overtaken the join.
+        has_left = session is None or room not in session.rooms
+        if joined.inside and joined.has_waited and has_left:
+            # The join has waited in the room's group, for example for a loan, and the leave has overtaken it.
             self._router.send(room_id(room), Leave(room, joined.session, joined.number, removed=True))
             return
-        if session is None:
-            return
+        if session is not None:
+            self._record_answer(session, search, joined)
+
+    def _undo_canceled_search(
+        self, session: Session | None, search: PendingSearch | None, joined: Joined
+    ) -> None:
+        """Leave the room that a search has found, because the session has ended or left meanwhile."""
+        has_other_join = session is not None and self._sessions.is_in(session, joined.room, joined.number)
+        if not has_other_join:
+            # The client has received the room's state, so it must be told that it is out again.
+            leave = Leave(joined.room, joined.session, joined.number, removed=True)
+            self._router.send(room_id(joined.room), leave)
+        self._refuse_left(joined.question, joined.room)
+        if session is not None and search is not None:
+            self._sessions.end_search(session, joined.number)
+            self._start_queued(search)
+
+    def _record_answer(self, session: Session, search: PendingSearch | None, joined: Joined) -> None:
+        room = joined.room
         if not joined.inside:
-            if session.rooms.get(room) == joined.number:
+            if session.rooms.get(room) == joined.number:  # unless it has sent another join since
                 self._sessions.leave_room(session, room)
             error = error_of(joined.error)
             if error is not None and joined.question is None:
                 self._report_unheard(session, error)
         elif search is not None or joined.has_waited:
             self._sync_binding(session, room, joined)
-        elif not joined.number:  # a join sent by an earlier release
+        elif not joined.number:  # a join that an earlier release has left in an outbox
             session.rooms.setdefault(room, 0)
         if search is not None:
             self._start_queued(search)
@@ -295,9 +311,12 @@ class Memberships:
     def _on_removed(self, removed: Removed) -> None:
         """Forget a membership that a room has ended, unless the session has joined again since."""
         session = self._sessions.get(removed.session)
-        if session is not None and session.binding is None and is_watch_room(removed.room):
+        if session is None:
+            return
+        if session.binding is None and is_watch_room(removed.room):
             return  # a resume lists only some of a client's many watches, so the room must tell it again
-        if session is not None and session.rooms.get(removed.room, removed.number + 1) <= removed.number:
+        latest_join = session.rooms.get(removed.room)
+        if latest_join is not None and latest_join <= removed.number:
             self._sessions.leave_room(session, removed.room)
 
     def end(self, session: Session) -> None:

@@ -13,7 +13,7 @@ and events are loaded lazily, so that a failover does not have to read them for 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Set
+from collections.abc import Sequence, Set
 
 from connserver.limits import LARGEST_INTEGER, MAX_CACHED_REPLIES
 from partition.kernel.event_log import EventLog
@@ -93,7 +93,11 @@ class ReplyCache:
         """Return the key under which a request is cached, which after `allow_retry` is its source."""
         if self._unread:
             self._read()
-        return key if key in self._replies else source if source in self._replies else None
+        if key in self._replies:
+            return key
+        if source in self._replies:
+            return source
+        return None
 
     def is_expired(self, key: RequestKey) -> bool:
         """Whether this id is older than the cached replies, so that it is unknown whether it has run."""
@@ -114,12 +118,15 @@ class ReplyCache:
         """
         if self._unread:
             self._read()
-        is_optional = not durable and reply is not None and len(reply) > SMALL_REPLY_BYTES
-        if is_optional and key not in self._slots and self.size + len(reply or b"") > CACHE_BYTES:
-            self._replies.pop(key, None)
-            return
+        if not durable and reply is not None and len(reply) > SMALL_REPLY_BYTES:  # see CACHE_BYTES
+            is_logged = key in self._slots
+            if not is_logged and self.size + len(reply) > CACHE_BYTES:
+                self._replies.pop(key, None)
+                return
         self._replies[key] = reply
-        moved = self._drop_oldest(key) if len(self._replies) > MAX_CACHED_REPLIES else ()
+        moved: Sequence[RequestKey] = ()
+        if len(self._replies) > MAX_CACHED_REPLIES:
+            moved = self._drop_oldest(key)
         if durable or key in self._slots:
             self._write(key, reply)
         for other in moved:
@@ -157,13 +164,13 @@ class ReplyCache:
                 (key for key, body in replies.items() if body is not None and key not in spared), None
             )
 
-        done = oldest_besides({newest, *self._open})
-        if done is None:
-            done = oldest_besides({newest})
+        evicted = oldest_besides({newest, *self._open})
+        if evicted is None:
+            evicted = oldest_besides({newest})
         while True:
             oldest, body = replies.popitem(last=False)
             is_stored = self._slots.pop(oldest, None) is not None
-            if oldest == done or done is None:
+            if oldest == evicted or evicted is None:
                 break
             replies[oldest] = body
             if is_stored:

@@ -26,20 +26,26 @@ def call_user_method(
     method = outcomes.dispatcher.plugins.methods.get(name)
     if method is None:
         return Outcome(error=ClientError("unknown_method", f"there is no method {name}"))
-    # Before the rate limit counts the call, or its second attempt would count again.
-    if method.rate_hz and (due := outcomes.executor.hold_for_timers(caller.user)):
-        return Outcome(error=due)
-    if (method.roles or method.rate_hz or method.guard) and (
-        error := refusal_of(outcomes, method, caller, now)
-    ):
-        return Outcome(error=error)
+    if method.rate_hz:
+        # Wait for due timers before the rate limit counts the call, or its second attempt would count again.
+        timers_due = outcomes.executor.hold_for_timers(caller.user)
+        if timers_due:
+            return Outcome(error=timers_due)
+    if method.roles or method.rate_hz or method.guard:
+        refusal = refusal_of(outcomes, method, caller, now)
+        if refusal:
+            return Outcome(error=refusal)
     return outcomes.executor.execute_now(Invocation(USER_METHOD, method, caller.user, caller, fields))
 
 
 def refusal_of(outcomes: GroupOutcomes, method: Method, caller: Caller, now: float) -> ClientError | None:
     """Return why a client may not call a method now."""
-    error = outcomes.dispatcher.refusal(method, caller, now)
-    return veto_of(outcomes, method.guard, caller) if method.guard and error is None else error
+    error = outcomes.dispatcher.refusal(method, caller, now)  # by its roles or its rate limit
+    if error is not None:
+        return error
+    if method.guard:
+        return veto_of(outcomes, method.guard, caller)
+    return None
 
 
 def veto_of(outcomes: GroupOutcomes, topic: str, caller: Caller) -> ClientError | None:

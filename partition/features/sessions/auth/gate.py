@@ -82,13 +82,15 @@ def restoring() -> TurnedAway:
 
 def _retry_range_ms(refusal: ClientError) -> range | None:
     """Return the delays that a client can be told to wait, or None if the refusal is final."""
-    delay_ms = refusal.retry_after_ms
-    if delay_ms is None and (refusal.code == MAINTENANCE or isinstance(refusal, Blocked)):
-        delay_ms = DEFAULT_RETRY_MS
-    if delay_ms is None:
+    if refusal.retry_after_ms is not None:
+        wanted_ms = refusal.retry_after_ms
+    elif refusal.code == MAINTENANCE or isinstance(refusal, Blocked):
+        wanted_ms = DEFAULT_RETRY_MS
+    else:
         return None
-    delay_ms = min(max(delay_ms, MIN_RETRY_MS), MAX_RETRY_MS)
-    return range(delay_ms, delay_ms + min(delay_ms, DEFAULT_RETRY_MS))
+    shortest_ms = min(max(wanted_ms, MIN_RETRY_MS), MAX_RETRY_MS)
+    jitter_ms = min(shortest_ms, DEFAULT_RETRY_MS)
+    return range(shortest_ms, shortest_ms + jitter_ms)
 
 
 def longest_retry_s(refusal: ClientError) -> float:
@@ -110,7 +112,7 @@ class Gate:
         self._people = people
         self._presence = presence
         self._unchecked: list[Session] = []
-        self._allowance = 0
+        self._checks_left = 0
         """How many of these may be checked before the next interval."""
         self._interval_began = -inf
         self._is_closing = False
@@ -130,7 +132,9 @@ class Gate:
     def check_call(self, session: Session, name: str, message: Message) -> None:
         """Raise ClientError unless a session may call a built-in method or a plugin's."""
         method = self._dispatcher.plugins.methods.get(name)
-        if name in UNGATED or (method is not None and not method.is_gated):
+        if name in UNGATED:
+            return
+        if method is not None and not method.is_gated:
             return
         room = message.get("room") if name == "room.join" else None
         kind = composed(room).partition(":")[0] if isinstance(room, str) else ""
@@ -141,14 +145,18 @@ class Gate:
 
     def check_http(self, method: Method, caller: Caller, address: str, claims: Message) -> None:
         """Raise ClientError unless a user may make an HTTP request, which is both a login and a call."""
-        for name in (LOGIN, method.name) if method.is_gated else ():
+        if not method.is_gated:
+            return
+        for name in (LOGIN, method.name):
             if error := self._ask(name, caller, address, claims):
                 raise self._turned_away(error, retries=True)
 
     def login_refusal(self, caller: Caller, address: str, claims: Message) -> ClientError | None:
         """Return why an authenticated user may not open a session."""
         error = self._ask(LOGIN, caller, address, claims)
-        return error and self._turned_away(error, retries=isinstance(error, Blocked))
+        if error is None:
+            return None
+        return self._turned_away(error, retries=isinstance(error, Blocked))
 
     def full_refusal(self) -> TurnedAway:
         """Return the error for a login that cannot wait any longer for the limit on players."""
@@ -161,15 +169,20 @@ class Gate:
         if self.is_restoring:
             return restoring()
         error = self._ask(LOGIN, replace(caller_of_session(session), build=build), address, session.claims)
-        if error is None or isinstance(error, Blocked):
+        if error is None:
             return None
-        # Maintenance keeps the session, and a resume would restart the clock of a player who cannot move.
+        if isinstance(error, Blocked):
+            return None  # the gate could not run, which must not cost a session
+        # Nor must a gate that fails. During maintenance, however, the session is kept anyway, and a resume
+        # would restart the clock of a player who cannot move.
         if isinstance(error, GateFailed) and not self._stops.is_closed:
             return None
         return self._turned_away(error, retries=True)
 
     def _turned_away(self, refusal: ClientError, *, retries: bool) -> TurnedAway:
-        """With `retries`, a temporary refusal is `unavailable`, after which even a library that knows no
+        """Convert a gate's refusal into the error for a client that may not be connected.
+
+        With `retries`, a temporary refusal is `unavailable`, after which even a library that knows no
         gates keeps its session. Such a library adds no jitter to the delay, so that is done here.
         """
         delays_ms = _retry_range_ms(refusal)
@@ -193,7 +206,8 @@ class Gate:
     ) -> ClientError | None:
         """Return one gate's objection to a method. `room` is the kind that is joined or started."""
         timeouts, last_at = self._timeouts.get(gate, (0, 0.0))
-        if timeouts >= MAX_TIMEOUTS and 0 <= self._turn.now - last_at < SUSPEND_S:
+        is_suspended = timeouts >= MAX_TIMEOUTS and 0 <= self._turn.now - last_at < SUSPEND_S
+        if is_suspended:
             return GateFailed(None)
         # Without the session, a gate sees the same before and after the login.
         invocation = Invocation(CHECK, gate, None, replace(caller, session=0), None, (name, room))
@@ -227,14 +241,18 @@ class Gate:
         """Whether maintenance may be the reason why a disconnected session has not resumed."""
         if self._stops.maintenance is None:
             return False
-        if not self._stops.is_closed or not session.has_address or not self._may_ask(guard):
+        if not self._stops.is_closed:
+            return True  # the gate has just opened, and the client may still be waiting to retry
+        if not session.has_address:
+            return True  # after a failover, the gate cannot judge it
+        if not self._enter_crash_guard(guard):
             return True
         try:
             return self._ask(LOGIN, caller_of_session(session), session.address, session.claims) is not None
         except RequestMustWait:
             return True
 
-    def _may_ask(self, guard: CrashGuard) -> bool:
+    def _enter_crash_guard(self, guard: CrashGuard) -> bool:
         """Enter the crash guard for timed work, and return whether there are gates that may run."""
         if not (gates := self._dispatcher.plugins.gates):
             return False
@@ -248,21 +266,23 @@ class Gate:
             return
         if not 0 <= self._turn.now - self._interval_began < RECHECK_S:
             self._interval_began = self._turn.now
-            self._allowance = RECHECK_SESSIONS
+            self._checks_left = RECHECK_SESSIONS
             if not self._unchecked:
                 self._unchecked = self._sessions.all()
                 self._is_closing = False
         if self._urgent:
             self._unchecked += self._urgent.values()
-            self._allowance += len(self._urgent)
+            self._checks_left += len(self._urgent)
             self._urgent.clear()
-        if not (self._unchecked and self._allowance and self._may_ask(guard)):
+        if not self._unchecked or not self._checks_left:
             return
-        while self._unchecked and self._allowance and has_time_left():
+        if not self._enter_crash_guard(guard):
+            return
+        while self._unchecked and self._checks_left and has_time_left():
             session = self._unchecked.pop()
             # After a failover, the gate must not judge an address that the gateway has yet to report.
             if session.binding is not None and session.has_address:
-                self._allowance -= 1
+                self._checks_left -= 1
                 self._recheck(session)
 
     def _recheck(self, session: Session) -> None:
@@ -271,16 +291,20 @@ class Gate:
         except RequestMustWait:
             return
         if isinstance(error, GateFailed | Blocked):
-            self._allowance //= 16  # failures are expensive, but one must not hold up the other sessions
+            self._checks_left //= 16  # failures are expensive, but one must not hold up the other sessions
         elif error is not None:
-            assert session.binding is not None
-            if error.code == MAINTENANCE and not self._stops.is_closed:
-                remedy = "matches do not pause; let the gate check for maintenance before anything else"
-                log.warning("gate.partial_maintenance", remedy=remedy)
-            fields = self._turned_away(error, retries=True).fields()
-            event = {name: value for name, value in fields.items() if name not in ("status", "error", "gate")}
-            self._sessions.send(session, {"msg": "session.refused", **event})
-            close(self._turn, *session.binding, CloseCode.OVERLOADED, "turned away")
-            self._sessions.disconnect(session)
-            self._presence.queue_loss(session)
-            self._turn.end_if_large()
+            self._disconnect(session, error)
+
+    def _disconnect(self, session: Session, refusal: ClientError) -> None:
+        """Tell a client why it is turned away, and close its connection. Its session remains."""
+        assert session.binding is not None
+        if refusal.code == MAINTENANCE and not self._stops.is_closed:
+            remedy = "matches do not pause; let the gate check for maintenance before anything else"
+            log.warning("gate.partial_maintenance", remedy=remedy)
+        fields = self._turned_away(refusal, retries=True).fields()
+        event = {name: value for name, value in fields.items() if name not in ("status", "error", "gate")}
+        self._sessions.send(session, {"msg": "session.refused", **event})
+        close(self._turn, *session.binding, CloseCode.OVERLOADED, "turned away")
+        self._sessions.disconnect(session)
+        self._presence.queue_loss(session)
+        self._turn.end_if_large()

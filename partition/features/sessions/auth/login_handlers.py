@@ -40,7 +40,10 @@ def login_function(function: Callable[..., Any], name: str) -> Callable[..., Any
         answer = function(context, *arguments, **fields)
         jobs = [effect for effect in context.effects if isinstance(effect, Background)]
         has_then = any(getattr(effect, "then", "") for effect in context.effects)
-        if isinstance(answer, Reply) and len(context.effects) == len(jobs) == 1 and jobs[0].call is None:
+        only_starts_one_job = len(context.effects) == len(jobs) == 1
+        # With a `call`, it stands for a `ctx.call` rather than for a function.
+        can_wait = only_starts_one_job and jobs[0].call is None
+        if isinstance(answer, Reply) and can_wait:
             return answer
         if isinstance(answer, Reply) or has_then:
             raise TypeError(
@@ -66,10 +69,11 @@ def bind_continuation(
 ) -> tuple[Method, list[Any], dict[str, Any]]:
     """Return the callback that decides a login after its background work, and its arguments."""
     assert plugins.login is not None
-    if not work.then:
+    if not work.then:  # the background function's own result decides
         return replace(plugins.login, function=login_function(lambda ctx: result, work.function)), [], {}
     then = plugins.internals.get(work.then)
     if then is None or then.signature.me is not None:
         raise ClientError("unavailable", f"a reload has removed {work.then}; log in again")
     then = replace(then, function=login_function(then.function, then.name))
-    return then, *then.signature.bind_internal({**work.arguments, "user": user}, result)
+    positional, keywords = then.signature.bind_internal({**work.arguments, "user": user}, result)
+    return then, positional, keywords

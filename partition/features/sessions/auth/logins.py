@@ -30,6 +30,7 @@ from partition.kernel.handlers.effects import Background, Outcome
 from partition.kernel.handlers.invocation import Invocation, about_user
 from partition.kernel.turn import TurnBuilder
 from partition.messages.callers import SYSTEM_CALLER, Caller
+from partition.messages.operations import Binding
 from partition.messages.pending_requests import PendingRequest, pack_reply
 from partition.objects.memory import MEMORY_LIMIT
 
@@ -126,50 +127,59 @@ class Logins:
 
     def login(self, gateway: int, connection: int, sequence: int, login: LoginRequest) -> None:
         """Open a session for a user. A repeated login gets the session that the first one opened."""
-        name, message, turn = login.user, login.message, self._sessions.turn
-        user = named_id("user", name)
-        fields: Message = {}
+        binding = gateway, connection
+        turn = self._sessions.turn
         session = self._sessions.at(gateway, connection)
-        if session is None and login.other_names and self._outcomes.dispatcher.user_name(user) is None:
-            turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
-            return
         if session is None:
+            user = named_id("user", login.user)
+            if login.other_names and self._outcomes.dispatcher.user_name(user) is None:
+                # The user may exist under another spelling of the name, which the gateway tries next.
+                turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
+                return
             self._outcomes.executor.hold_if_lent(user)
-        grant, error = (
-            self.authenticate(user, name, login, opens_session=True)
-            if session is None
-            else (LoginGrant(), None)
+            grant, error = self.authenticate(user, login.user, login, opens_session=True)
+            if error is None:
+                error = self._admit(user, login.user)
+            if error is not None:
+                self._refuse(binding, sequence, login, error)
+                return
+            session = self._open_session(user, binding, login, grant)
+        send_binding(turn, session)
+        self._user_states.send_own(session)
+        fields = self._sessions.describe(session)
+        if login.message is not None:  # an implicit login has no message to answer
+            self._reply(binding, sequence, login.message, {"status": 0, **fields})
+
+    def _open_session(self, user: int, binding: Binding, login: LoginRequest, grant: LoginGrant) -> Session:
+        self._user_states.hold_changes(binding)
+        session = self._sessions.open(
+            user,
+            login.user,
+            grant.roles,
+            binding,
+            login.next,
+            roles_until=grant.until,
+            claims=grant.claims,
+            build=login.build,
         )
-        if session is None and error is None:
-            error = self._admit(user, name)
-        if error is None:
-            if session is None:
-                binding, digest = (gateway, connection), login.next
-                self._user_states.hold_changes(binding)
-                session = self._sessions.open(
-                    user,
-                    name,
-                    grant.roles,
-                    binding,
-                    digest,
-                    roles_until=grant.until,
-                    claims=grant.claims,
-                    build=login.build,
-                )
-                session.address = login.address
-                self._token_roles.watch(session)
-                self._presence.mark_online(session, is_new=True)
-                self._presence.run_hook("on_join", session)
-            send_binding(turn, session)
-            self._user_states.send_own(session)
-            fields = self._sessions.describe(session)
-        is_limited = error is not None and error.code in (NEW_USER_LIMIT, MEMORY_LIMIT)
-        if message is None and (is_limited or isinstance(error, TurnedAway)):
-            message = {}  # Even after an implicit login, the client must learn why, and how long to wait.
-        if message is not None:
-            answer = {**error.fields()} if error is not None else {"status": 0, **fields}
-            data = pack_reply("login", message.get("id"), answer)
-            turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
+        session.address = login.address
+        self._token_roles.watch(session)
+        self._presence.mark_online(session, is_new=True)
+        self._presence.run_hook("on_join", session)
+        return session
+
+    def _refuse(self, binding: Binding, sequence: int, login: LoginRequest, error: ClientError) -> None:
+        is_limited = error.code in (NEW_USER_LIMIT, MEMORY_LIMIT)
+        if login.message is not None:
+            self._reply(binding, sequence, login.message, {**error.fields()})
+        elif is_limited or isinstance(error, TurnedAway):
+            # Even after an implicit login, the client must learn why, and how long to wait.
+            self._reply(binding, sequence, {}, {**error.fields()})
+
+    def _reply(self, binding: Binding, sequence: int, message: Message, answer: Message) -> None:
+        gateway, connection = binding
+        data = pack_reply("login", message.get("id"), answer)
+        self._sessions.turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
 
     def refresh(self, session: Session, request: PendingRequest, body: Message) -> None:
         """Refresh a session's roles and claims from a newer token.
@@ -181,13 +191,12 @@ class Logins:
             raise ClientError("conflict", reason)
         login = replace(convert(body, LoginRequest), build=session.build)
         self._outcomes.executor.hold_if_lent(session.user)
-        # Rate-limited, or a client could use its session to guess passwords.
-        too_often, now = self._outcomes.dispatcher.too_often, self._outcomes.now
-        if (
-            self._result_for(login) is None
-            and (limited := too_often(session.oid, "login", LOGINS_HZ, now)) is not None
-        ):
-            raise limited
+        is_first_attempt = self._result_for(login) is None
+        if is_first_attempt:
+            # Rate-limited, or a client could use its session to guess passwords.
+            limited = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)
+            if limited is not None:
+                raise limited
         grant, error = self.authenticate(session.user, session.name, login)
         if error is not None:
             raise error
@@ -206,34 +215,59 @@ class Logins:
         """
         if self._gate.is_restoring:  # first, because a client forgets credentials that are rejected
             return LoginGrant(), restoring()
-        address, now = login.address, self._outcomes.now
+        now = self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
-        if is_new and (limited := self._new_users.refusal(address, now)) is not None:
-            return LoginGrant(), limited
-        memory, stored = self._outcomes.dispatcher.memory, self._outcomes.dispatcher.store.size
-        if is_new and memory is not None and not memory.has_room(stored):
-            return LoginGrant(), memory.refusal("new users")
+        if is_new:
+            limited = self._new_user_refusal(login.address)
+            if limited is not None:
+                return LoginGrant(), limited
+
         grant, error = self._verify(user, name, login)
-        if error is not None and error.error == "unauthorized" and 0 < login.arrived <= now - STALE_LOGIN_S:
-            error = ClientError("unavailable", "the login has waited too long to be verified; log in again")
+        if error is not None:
+            is_stale = 0 < login.arrived <= now - STALE_LOGIN_S
+            if is_stale and error.error == "unauthorized":
+                # For example, a platform's ticket has expired during an outage.
+                reason = "the login has waited too long to be verified; log in again"
+                error = ClientError("unavailable", reason)
+            return grant, error
+
         roles = grant.roles.union(self._sessions.granted_roles.get(user, ()))
-        if error is None and opens_session:
+        if opens_session:
             caller = Caller(user=user, session=0, name=name, roles=roles, build=login.build)
-            error = self._gate.login_refusal(caller, address, grant.claims)
-        error = error or self._refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
-        if error is None and opens_session:
+            error = self._gate.login_refusal(caller, login.address, grant.claims)
+            if error is not None:
+                return grant, error
+        error = self._refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
+        if error is not None:
+            return grant, error
+        if opens_session:  # last, so that nobody waits in line only to be refused
             error = self._take_slot(user, roles, login, grant)
-        if is_new and error is None:
-            self._new_users.count(address, now)
-        return grant, error
+            if error is not None:
+                return grant, error
+
+        if is_new:
+            self._new_users.count(login.address, now)
+        return grant, None
+
+    def _new_user_refusal(self, address: str) -> ClientError | None:
+        """Return an error if this address has created too many users, or the memory is full."""
+        limited = self._new_users.refusal(address, self._outcomes.now)
+        if limited is not None:
+            return limited
+        dispatcher = self._outcomes.dispatcher
+        if dispatcher.memory is not None and not dispatcher.memory.has_room(dispatcher.store.size):
+            return dispatcher.memory.refusal("new users")
+        return None
 
     def _take_slot(
         self, user: int, roles: frozenset[str], login: LoginRequest, grant: LoginGrant
     ) -> ClientError | None:
+        """Apply the limit on players. Raises GameFull if the login should wait in line."""
         waited = self._waited_for(login)
-        if self.player_limit.admit(user, roles, is_next=waited is not None and waited.is_next):
+        is_next = waited is not None and waited.is_next
+        if self.player_limit.admit(user, roles, is_next=is_next):
             return None
-        if waited is not None and not waited.is_next:
+        if waited is not None and not is_next:  # its wait has ended before its turn
             return self._gate.full_refusal()
         if not self.player_limit.line.has_room_for(user):
             return self._gate.full_refusal()
@@ -245,23 +279,21 @@ class Logins:
         return None
 
     def _verify(self, user: int, name: str, login: LoginRequest) -> tuple[LoginGrant, ClientError | None]:
+        """Check a login's credentials, unless the gateway or an earlier attempt has."""
         if (waited := self._waited_for(login)) is not None:
             return waited.grant, None
-        grant = LoginGrant(
-            frozenset(login.roles or ()), inf if login.until is None else login.until, login.claims
-        )
-        error: ClientError | None = None
-        if self._by_plugin and login.proof is not None:
-            fields = {**login.proof, "user": name}
-            outcome = self._run_login_handler(user, fields, login.build, self._result_for(login))
-            if outcome.deferred:
-                (work,) = outcome.effects
-                assert isinstance(work, Background)
-                self._outcomes.apply_images(outcome)
-                raise LoginMustWait(login, replace(work, address=login.address))
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
-            grant, error = _grant_in(outcome.result), outcome.error
-        return grant, error
+        if not self._by_plugin or login.proof is None:  # the gateway has verified it
+            until = inf if login.until is None else login.until
+            return LoginGrant(frozenset(login.roles or ()), until, login.claims), None
+        fields = {**login.proof, "user": name}
+        outcome = self._run_login_handler(user, fields, login.build, self._result_for(login))
+        if outcome.deferred:
+            (work,) = outcome.effects
+            assert isinstance(work, Background)
+            self._outcomes.apply_images(outcome)
+            raise LoginMustWait(login, replace(work, address=login.address))
+        self._outcomes.apply(outcome, SYSTEM_CALLER)
+        return _grant_in(outcome.result), outcome.error
 
     def _run_login_handler(
         self, user: int, fields: Message, build: int, finished: tuple[Background, Result] | None
@@ -299,8 +331,14 @@ class Logins:
         return outcome
 
     def _result_for(self, login: LoginRequest) -> tuple[Background, Result] | None:
-        """A request can release other held requests, which must not be authenticated by its result."""
-        return self.finished[1:] if self.finished is not None and self.finished[0] == login else None
+        """Return the background work for which this login has waited, and its result."""
+        if self.finished is None:
+            return None
+        finished_login, work, result = self.finished
+        if finished_login != login:
+            # A request can release other held requests, which must not be authenticated by its result.
+            return None
+        return work, result
 
     def _refusal(self, name: str, caller: Caller) -> ClientError | None:
         """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
@@ -315,9 +353,8 @@ class Logins:
 
     def _admit(self, user: int, name: str) -> ClientError | None:
         """Create the user's object if needed; at the limit of sessions, end a disconnected one or refuse."""
-        if (memory := self._outcomes.dispatcher.memory) is not None and not memory.admits_sessions(
-            len(self._sessions)
-        ):
+        memory = self._outcomes.dispatcher.memory
+        if memory is not None and not memory.admits_sessions(len(self._sessions)):
             return memory.refusal("more sessions")
         outcome = self._outcomes.dispatcher.open_user(user, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
@@ -336,7 +373,7 @@ class Logins:
 
 
 def address_in(body: Message) -> str:
-    """The client's address in a RESUME request; "" from a gateway of an earlier release."""
+    """The client's address in a RESUME request, or "" if it has none."""
     return str(body.get("address", ""))
 
 

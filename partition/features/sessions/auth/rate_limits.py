@@ -10,7 +10,10 @@ from connserver.runtime.rate_limits import ROUNDING_S, Buckets
 
 
 class MethodRates(Buckets[tuple[int, str]]):
-    """The calls in a worker, by the id of a user or session and the method."""
+    """The calls in a worker, by the id of a user or session and the method.
+
+    Each has a leaky bucket whose level is in seconds: a call adds `1 / rate_hz`, and it drains in real time.
+    """
 
     def take(
         self, sender: int, method: str, rate_hz: float, now: float, *, fair_to: int = 0, credit_s: float = 0.0
@@ -23,13 +26,19 @@ class MethodRates(Buckets[tuple[int, str]]):
         """
         key = (sender, method)
         spacing = 1.0 / rate_hz
-        if not fair_to and self._empty_at.get(key, inf) <= now:
+        if not fair_to and self._empty_at.get(key, inf) <= now:  # fast path: the bucket is empty
             self._empty_at[key] = now + spacing
             return None
         allowance = max(METHOD_BURST_S, spacing) + credit_s
-        level = self.level(key, allowance + spacing * bool(fair_to), now) + spacing
-        if fair_to and not self.level((fair_to, method), 2 * spacing, now):
-            allowance += spacing
+        max_level = allowance
+        if fair_to:
+            max_level += spacing  # a borrowed call
+        level = self.level(key, max_level, now) + spacing
+        if fair_to:
+            # The session's own bucket is empty if it has had no call for one and a half turns.
+            has_missed_turn = not self.level((fair_to, method), 2 * spacing, now)
+            if has_missed_turn:
+                allowance += spacing
         if level - allowance > ROUNDING_S:
             often = f"{rate_hz:g} times a second" if rate_hz > 1 else f"once in {spacing:g} s"
             return ClientError(

@@ -41,15 +41,18 @@ class UserRoles:
     def change(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
         """Add and remove roles of a user, who need not exist yet; ValueError if any change is refused."""
         user = named_id("user", name)
-        had, new, gone = self.of(user), frozenset(add), frozenset(remove)
-        if new & gone:
-            raise ValueError(f"{_listed(new & gone)}: a role cannot be both added and removed")
-        if gone - had:
+        granted = self.of(user)
+        added = frozenset(add)
+        removed = frozenset(remove)
+        if added & removed:
+            raise ValueError(f"{_listed(added & removed)}: a role cannot be both added and removed")
+        if not_granted := removed - granted:
             raise ValueError(
-                f"no operator granted {name} the role {_listed(gone - had)}, only: {_listed(had) or 'none'}; "
+                f"no operator granted {name} the role {_listed(not_granted)}, "
+                f"only: {_listed(granted) or 'none'}; "
                 "a role that comes with the login must be removed at the login provider"
             )
-        roles = (had | new) - gone
+        roles = (granted | added) - removed
         if len(roles) > USER_ROLES:
             raise ValueError(
                 f"{name} would have {len(roles)} roles; at most {USER_ROLES} are allowed: remove some"

@@ -29,20 +29,23 @@ class TokenRoles:
 
     def load(self) -> None:
         """Build the heap of sessions with expiring roles."""
-        self._due = [(other.roles_until, other.oid) for other in self._sessions.all() if _will_end(other)]
+        self._due = [
+            (other.roles_until, other.oid) for other in self._sessions.all() if _has_expiring_roles(other)
+        ]
         heapify(self._due)
 
     def change(self, session: Session, roles: frozenset[str], until: float) -> None:
         """Replace a session's token roles. `until` is when the new ones expire."""
-        had, roles = session.roles, roles | (session.roles & PERMANENT_ROLES)
+        former_roles = session.roles
+        roles = roles | (former_roles & PERMANENT_ROLES)
         self._sessions.set_roles(session, roles, until)
-        if roles != had and session.binding is not None:
+        if roles != former_roles and session.binding is not None:
             self._memberships.resume(session, None)  # rooms send each member what its roles may see
         self.watch(session)
 
     def watch(self, session: Session) -> None:
         """Schedule the expiry of a session's roles."""
-        if _will_end(session):
+        if _has_expiring_roles(session):
             heappush(self._due, (session.roles_until, session.oid))
             if len(self._due) > 2 * len(self._sessions) + 64:
                 self.load()  # rebuild the heap without ended sessions
@@ -54,7 +57,7 @@ class TokenRoles:
             until, oid = heappop(self._due)
             session = self._sessions.get(oid)
             # The heap entry is stale if the session has ended, or has logged in with a newer token.
-            if session is not None and session.roles_until == until and _will_end(session):
+            if session is not None and session.roles_until == until and _has_expiring_roles(session):
                 self.change(session, frozenset(), until)
 
     def next_due(self) -> float:
@@ -62,5 +65,5 @@ class TokenRoles:
         return self._due[0][0] if self._due else inf
 
 
-def _will_end(session: Session) -> bool:
+def _has_expiring_roles(session: Session) -> bool:
     return session.roles_until < inf and not session.roles <= PERMANENT_ROLES

@@ -76,7 +76,7 @@ class WaitingLogins:
     ) -> None:
         self.waits: dict[Binding, _Wait] = {}
         self.verified: dict[Binding, _Wait] = {}
-        """The waits whose work has finished in a crowd. Ticks continue them."""
+        """The waits whose work has finished while too many others did. Ticks continue them."""
         self._timed: dict[Binding, _Wait] = {}
         """The waits that have a deadline."""
         self._budget = BurstBudget(core.host.stopwatch)
@@ -144,16 +144,20 @@ class WaitingLogins:
     def holds(self, binding: Binding, kind: int, sequence: int, body: bytes) -> bool:
         """Hold a request if it is behind a waiting login, and return whether it is."""
         wait = self.waits.get(binding)
-        if wait is not None and kind == RequestKind.GONE:
+        if wait is None:
+            return False
+        if kind == RequestKind.GONE:
             self._drop(wait)
             if isinstance(wait, _WorkWait) and wait.is_http:
                 self._abandoned.count(wait.work.address, self._core.turn.now)
-        elif wait is not None and sequence and kind != RequestKind.INPUT:  # others get no reply
-            wait.requests.setdefault(sequence, (kind, body))
-            if wait.deadline == inf and len(wait.requests) > 1:
-                self._refuse_soon(wait)  # or the line could fill its gateway's room for unanswered requests
-            return True
-        return False
+            return False
+        if not sequence or kind == RequestKind.INPUT:  # these get no reply
+            return False
+        wait.requests.setdefault(sequence, (kind, body))
+        is_in_line = wait.deadline == inf
+        if is_in_line and len(wait.requests) > 1:
+            self._refuse_soon(wait)  # or the line could fill its gateway's room for unanswered requests
+        return True
 
     def drop_gateway(self, gateway: int) -> None:
         """Forget the requests of a gateway that has lost its stream, because it may have failed them."""
@@ -185,6 +189,7 @@ class WaitingLogins:
         self._continue(wait)
 
     def _continue(self, wait: _Wait) -> None:
+        """Run the held requests in order. Only the first sees the result for which it has waited."""
         if self.waits.get(wait.binding) is not wait:
             return
         core, requests = self._core, wait.requests
@@ -192,10 +197,10 @@ class WaitingLogins:
         self._drop(wait)
         logins.finished = wait.finished
         logins.waited = wait.waited
-        ticks, is_late = core.ticks, False
+        ticks, is_out_of_time = core.ticks, False
         until = ticks.clock() + SHARE_S
         for sequence, (kind, body) in requests.items():
-            if is_late and kind == RequestKind.CALL and core.sessions.at(*wait.binding):
+            if is_out_of_time and kind == RequestKind.CALL and core.sessions.at(*wait.binding):
                 self._held.hold(wait.binding, sequence, body)  # so that other users get their turn
                 continue
             ticks.crash_guard.enter(_crash_key(wait.binding))
@@ -203,7 +208,7 @@ class WaitingLogins:
             if logins.finished is not None and isinstance(self.waits.get(wait.binding), _WorkWait):
                 self.waits[wait.binding].deadline = wait.deadline  # `then` waits for another function
             logins.finished = logins.waited = None
-            is_late = ticks.clock() >= until and wait.binding not in self.waits
+            is_out_of_time = ticks.clock() >= until and wait.binding not in self.waits
             core.turn.end_if_large()
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
