@@ -64,7 +64,7 @@ class Applying:
                 raise error
             self._apply(oid, entry, entry.details())
         except RequestMustWait:
-            pass
+            pass  # it stays pending
         except ClientError as error:
             self._ledger.fail(oid, entry, Refusal.of(error) or NOT_RUN)
         self._core.router.deliver_local()  # while the crash guard still has its key
@@ -104,9 +104,11 @@ class Applying:
 
     def _call(self, oid: int, entry: Entry, details: Details) -> None:
         core = self._core
-        if entry.is_about_user and not entry.is_payment and not self._prepare_user(entry):
-            self._ledger.succeed(oid, entry)
-            return
+        if entry.is_about_user and not entry.is_payment:
+            applies = self._prepare_user(entry)
+            if not applies:
+                self._ledger.succeed(oid, entry)
+                return
         invocation = stored_call(
             core.plugins, policies.COMMAND, details.method, entry.target, SYSTEM_CALLER, details.arguments
         )
@@ -129,14 +131,17 @@ class Applying:
                 self._prepare_user(later)
 
     def _prepare_user(self, decision: Entry) -> bool:
-        """Make a decision's user exist, unless the game has deleted that user, and return whether so."""
+        """Create a decision's user if necessary. Returns False if the game has deleted that user."""
         core = self._core
         if decision.type in ("access", "ban"):
             self._sessions.terminator.kick(decision.target)  # or a revoked device could resume its session
-        if decision.target not in core.store and not decision.expires:
-            # Otherwise a player who joined and was banned after the backup could log in again.
-            core.outcomes.apply(core.dispatcher.open_user(decision.target, decision.name), SYSTEM_CALLER)
-        return decision.target in core.store or not decision.expires
+        if decision.target in core.store:
+            return True
+        if decision.expires:  # `Blanking` sets this when the user is deleted
+            return False
+        # Otherwise a player who joined and was banned after the backup could log in again.
+        core.outcomes.apply(core.dispatcher.open_user(decision.target, decision.name), SYSTEM_CALLER)
+        return True
 
     def _attempt(self, oid: int, entry: Entry, invocation: Invocation) -> Outcome | None:
         """Run an entry's handler. Returns None if it had no effect, and another attempt may succeed."""

@@ -55,7 +55,9 @@ class Blanking:
         """Blank the entries of a user whose object an erasure has deleted."""
         _, erasure = self._erasure_of(user)
         for oid, entry in self._ledger.entries_of(user):
-            if entry.type == "erasure" or (erasure is not None and _follows_in_replay(entry, erasure)):
+            if entry.type == "erasure":
+                continue
+            if erasure is not None and _follows_in_replay(entry, erasure):
                 continue
             if entry.is_payment:
                 expires = self._outcomes.now + PSEUDONYM_RETENTION_S
@@ -73,7 +75,7 @@ class Blanking:
         return self._ledger.find(slot_of_fact(partition_of(user), user, "erasure", ""))
 
     def _on_deleted(self, target: int) -> None:
-        if local_of(target) < FIRST_NAMED_LOCAL:
+        if local_of(target) < FIRST_NAMED_LOCAL:  # only named objects have entries
             return
         for oid, entry in self._ledger.entries_of(target):
             if entry.is_payment or entry.type in ("erasure", "role") or entry.state == "pending":
@@ -102,7 +104,9 @@ def _follows_in_replay(entry: Entry, erasure: Entry) -> bool:
 def _without_request(payment: Entry) -> Entry:
     if payment.state == "applied" and not payment.is_webhook:
         payment = replace(payment, reference="")  # a store's ID leads to the buyer, and can be the receipt
-    return replace(payment, packed=b"", response=b"", error=payment.error and ERASED)
+    if payment.error is not None:
+        payment = replace(payment, error=ERASED)  # the former reason can quote the request
+    return replace(payment, packed=b"", response=b"")
 
 
 def _mentions(payment: Entry, user: ErasedUser) -> bool:

@@ -51,8 +51,10 @@ class Slot(NamedTuple):
 def slot_of(partition: int, name: str) -> Slot:
     """Return the slot of a name. Named objects share its range of ids."""
     digest = int.from_bytes(blake2b(name.encode(), digest_size=16, person=b"connserver").digest(), "big")
-    local = digest >> 64 & (FIRST_NAMED_LOCAL - SLOT_IDS) | FIRST_NAMED_LOCAL
-    return Slot(object_id(partition, local), digest & (1 << 63) - 1)
+    # The upper half of the hash selects an aligned block of SLOT_IDS ids, and the lower half is the key.
+    block = (digest >> 64) & (FIRST_NAMED_LOCAL - SLOT_IDS)
+    key = digest & ((1 << 63) - 1)
+    return Slot(object_id(partition, FIRST_NAMED_LOCAL | block), key)
 
 
 def slot_of_fact(partition: int, target: int, type: str, reference: str) -> Slot:

@@ -88,9 +88,11 @@ class Ledger:
         for oid, entry in entries_in(map(self._store.image, entry_ids(slot))):
             if entry.key == slot.key:
                 return oid, entry
-        free = next((oid for oid in entry_ids(slot) if oid not in self._store), 0)
+        for oid in entry_ids(slot):
+            if oid not in self._store:
+                return oid, None
         # Filling a slot takes eight deliberate hash collisions, which must not overwrite anything.
-        return free or self._objects.allocate(partition_of(slot.first)), None
+        return self._objects.allocate(partition_of(slot.first)), None
 
     def entries_of(self, target: int) -> list[tuple[int, Entry]]:
         """Return the entries that concern an object, with their ids."""
@@ -141,21 +143,27 @@ class Ledger:
     def _on_placed(self, placed: PlaceEntry) -> None:
         entry: Entry = read_entry(placed.entry)
         oid, former = self.find(Slot(placed.first, entry.key))
-        if former is not None and former.state == "moved" and not placed.is_assigned:
+        if former is None:
+            self.put(oid, entry)
+            return
+        if former.state == "moved" and not placed.is_assigned:
             return  # its provider has sent it again, and an operator has given that copy to another player
         # An operator's request replaces an attempt without effect. A provider's retry changes nothing.
-        has_no_effect = former is not None and (former.state in OWED_STATES or former.state == "moved")
-        if former is None or (has_no_effect and entry.state == "pending"):
+        has_no_effect = former.state in OWED_STATES or former.state == "moved"
+        if has_no_effect and entry.state == "pending":
             self.put(oid, entry)
 
     def _index(self, oid: int, entry: Entry | None) -> None:
         self._retries.forget(oid)
         self.pending.pop(oid, None)
-        if entry is not None and entry.state == "pending":
-            self.pending[oid] = None
-        elif entry is None or entry.state != "running":
+        if entry is None:
             self.ended.emit(oid)
-        if entry is not None and entry.state == "failed":
+            return
+        if entry.state == "pending":
+            self.pending[oid] = None
+        elif entry.state != "running":
+            self.ended.emit(oid)
+        if entry.state == "failed":
             # Without a user and a target, neither an erasure nor a deletion takes it off the list.
             failure = Failure(
                 method=entry.source, target=0, user=0, name="", error=NOT_RUN, count=1, is_parked=True

@@ -93,6 +93,7 @@ class Merge:
         return sorted(pending, key=lambda stored: (stored.entry.at, stored.oid))
 
     def _merge_decision(self, later: _Stored) -> None:
+        """Repeat a ban, a role or an erasure, unless the backup has it or a newer one about its subject."""
         oid, entry = later
         known = self._entries.get(entry.key)
         if entry.state in WITHDRAWN_STATES:
@@ -100,15 +101,19 @@ class Merge:
             if known is None or known.entry.state in NOT_YET_APPLIED_STATES:
                 self._put(oid, entry)
             return
-        if known is not None and known.entry.at > entry.at:
-            return
-        if known is not None and known.entry.at == entry.at and known.entry.state in IN_EFFECT_STATES:
-            return
-        if known is not None and known.entry.state == "applied" and self._select(oid, entry):
-            return  # the earlier decision stays in effect, and a further restore needs its entry
+        if known is not None:
+            if known.entry.at > entry.at:
+                return
+            if known.entry.at == entry.at and known.entry.state in IN_EFFECT_STATES:
+                return
+            if known.entry.state == "applied":
+                is_left_out = self._select(oid, entry)
+                if is_left_out:
+                    return  # the earlier decision stays in effect, and a further restore needs its entry
         self._put(oid, replace(entry, state="pending", error=None))
 
     def _merge_payment(self, keys: list[int], later_entries: dict[int, _Stored]) -> None:
+        """Choose the one entry that stands for a payment, and mark its other keys as moved."""
         known = [self._entries[key] for key in keys if key in self._entries]
         later = [later_entries[key] for key in keys if key in later_entries]
         if not later:
@@ -118,23 +123,25 @@ class Merge:
         if best_known is not None and best_known.entry.state == "moved":
             self._await_move(known, later)
             return
-        has_begun = best_known is not None and best_known.entry.has_begun
-        if best_known is not None and best_known.entry.state in IN_EFFECT_STATES:
-            # The backup has its effects, or the calls that complete them.
-            oid, holder = best_known
-            if not newest.entry.is_unproven:
-                holder = replace(holder, is_unproven=False)
-        elif best_known is not None and has_begun and best_known.entry.key != newest.entry.key:
-            # It was given to another player in data that lacked its first steps, which would run twice.
-            oid = best_known.oid
-            holder = replace(best_known.entry, state="pending", error=None)
-        else:
-            oid = newest.oid
-            holder = replace(self._without_effects(newest.entry), has_begun=has_begun)
+        oid, holder = self._choose_holder(best_known, newest)
         self._put(oid, holder)
         for other_oid, other in (*known, *later):
             if other.key != holder.key:
                 self._put(other_oid, replace(other, state="moved", successor=holder.key, error=None))
+
+    def _choose_holder(self, known: _Stored | None, later: _Stored) -> _Stored:
+        """Return a payment's entry after the restore, given its most advanced one on either side."""
+        if known is None:
+            return _Stored(later.oid, replace(self._without_effects(later.entry), has_begun=False))
+        if known.entry.state in IN_EFFECT_STATES:
+            # The backup has its effects, or the calls that complete them.
+            is_unproven = known.entry.is_unproven and later.entry.is_unproven
+            return _Stored(known.oid, replace(known.entry, is_unproven=is_unproven))
+        has_begun = known.entry.has_begun
+        if has_begun and known.entry.key != later.entry.key:
+            # It was given to another player in data that lacked its first steps, which would run twice.
+            return _Stored(known.oid, replace(known.entry, state="pending", error=None))
+        return _Stored(later.oid, replace(self._without_effects(later.entry), has_begun=has_begun))
 
     def _await_move(self, known: list[_Stored], later: list[_Stored]) -> None:
         """Leave a payment to the backup's call that is taking it to another key. Later keys stay used."""
@@ -166,6 +173,7 @@ class Merge:
         return True
 
     def _matches(self, *selectors: str) -> bool:
+        """Return whether the operator has given any of these selectors, and mark them as used."""
         self.unused_selectors.difference_update(selectors)
         return not self._selectors.isdisjoint(selectors)
 
@@ -185,7 +193,9 @@ class Merge:
         secrets = {}
         for name, secret in _secrets_in(later).items():
             is_later = name not in known or known[name].updated < secret.updated
-            if is_later and not self._matches("all", "secret", f"secret:{name}"):
+            if not is_later:
+                continue
+            if not self._matches("all", "secret", f"secret:{name}"):
                 secrets[name] = secret
         return secrets
 
@@ -197,12 +207,15 @@ def _unaffected(backup: Collection[Image], later: Collection[Image]) -> set[int]
     needed_keys = {key for _, entry in entries_in(changed) for key in (entry.key, *entry.linked_keys)}
     needed_keys.update(key for _, entry in entries_in(backup) for key in entry.linked_keys)
     needed_ids = {image.oid for image in changed}
-    return {
-        oid
-        for oid, entry in entries_in(backup)
-        if entry.state == "applied" and entry.type != "erasure" and not entry.predecessors
-        if entry.key not in needed_keys and oid not in needed_ids
-    }
+    unaffected = set()
+    for oid, entry in entries_in(backup):
+        if entry.key in needed_keys or oid in needed_ids:
+            continue
+        if entry.type == "erasure":
+            continue  # it decides about later payments of its player
+        if entry.state == "applied" and not entry.predecessors:
+            unaffected.add(oid)
+    return unaffected
 
 
 def _by_key(images: Iterable[Image]) -> dict[int, _Stored]:
@@ -231,5 +244,6 @@ def _payments(*ledgers: dict[int, _Stored]) -> Iterator[list[int]]:
 
 
 def _secrets_in(images: Iterable[Image]) -> dict[str, EncryptedSecret]:
+    """Return the newest version of each secret. Every group stores a copy of them."""
     versions = [item for stored in records_in(images, StoredSecrets) for item in stored.secrets.items()]
     return dict(sorted(versions, key=lambda item: item[1].updated))

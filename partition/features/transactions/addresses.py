@@ -34,8 +34,10 @@ class Addresses:
     def following(self, address: Address) -> Address | None:
         """Return where to look for an object that was not at this address, or None if it does not exist."""
         if address.body or not self._router.is_local(address.oid):
-            return Address(address.oid, 0, address.epoch)
+            return Address(address.oid, 0, address.epoch)  # ask its home
         locator = self._objects.get(locator_id(address.oid), Locator)
-        if locator is None or locator.epoch == address.epoch:
+        if locator is None:
             return None
+        if locator.epoch == address.epoch:
+            return None  # that zone has been asked already, so a recovery has lost the entity
         return Address(address.oid, locator.body, locator.epoch)

@@ -65,7 +65,12 @@ class _Missing(ClientError):
 
 
 class Borrowers:
-    """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
+    """Starts transactions, and advances those that arrive.
+
+    `me` is the call's target. An object's *body* is the ID under which it is stored, which differs from its
+    own ID only for an entity away from home. `here` maps a transaction's objects in this group to their
+    bodies, and `needed` is the part of `here` that it has not borrowed yet.
+    """
 
     def __init__(self, core: Core, recall: Recall, replicas: Replicas, people: People) -> None:
         self._people = people
@@ -93,7 +98,8 @@ class Borrowers:
 
     def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
-        is_awaited = bool(call.caller.is_client and effect.deferred and (call.continuation or question))
+        has_recipient = call.continuation or question
+        is_awaited = bool(call.caller.is_client and effect.deferred and has_recipient)
         borrow = Borrow(
             ticket=ticket,
             call=call,
@@ -121,12 +127,14 @@ class Borrowers:
             self._router.send(effect.origin, replace(borrow, to=Address(call.target, effect.origin)))
             return
         if effect.origin == call.target and (room := self._rooms.of_object(call.target)):
-            room.transactions += 1
+            room.transactions += 1  # for example, a match must not end before it has paid its winner
             self._rooms.write(room)
             borrow = replace(borrow, room=room.name)
         # Unless all objects are here, it visits its target first, so that it cannot overtake earlier calls.
         here = self._find(borrow)
-        first = next(iter(here), call.target) if here.keys() >= borrow.wanted.keys() else call.target
+        first = call.target
+        if here.keys() >= borrow.wanted.keys():
+            first = next(iter(here), call.target)
         self._send(borrow, Address(first, here.get(first, 0)))
 
     def _wanted(self, method: Method, borrow: Borrow) -> dict[int, tuple[str, ...]]:
@@ -152,15 +160,17 @@ class Borrowers:
     # --- one step ---
 
     def _advance(self, borrow: Borrow) -> None:
+        """Take a transaction that has arrived one step further: it runs, waits, travels on or ends."""
         if self._recall.covers(borrow.ticket):
-            self._send(replace(self._release(borrow), ticket=self._recall.renewed(borrow.ticket)), borrow.to)
+            borrow = self._release(borrow)
+            self._send(replace(borrow, ticket=self._recall.renewed(borrow.ticket)), borrow.to)
             return
         self._chunks.create_missing(borrow)
         here, me = self._find(borrow), borrow.call.target
         if borrow.to.oid not in here:
             self._pass_on(borrow, borrow.to)
             return
-        if borrow.error is not None:
+        if borrow.error is not None:  # `_refuse` has sent it back to its target
             self._end_at_target(borrow, here[me], error_of(borrow.error))
             return
         held = {copy.oid for copy in borrow.copies}
@@ -195,7 +205,8 @@ class Borrowers:
             if due.is_overdue and borrow.is_awaited:
                 self._give_up(borrow, due.problem)
             else:
-                self._executor.wait(due, replace(self._release(borrow), to=Address(oid, body)))
+                borrow = self._release(borrow)
+                self._executor.wait(due, replace(borrow, to=Address(oid, body)))
             return True
         return False
 
@@ -213,27 +224,27 @@ class Borrowers:
         me = borrow.call.target
         size = sum(copy.size for copy in borrow.copies)
         for oid, body in needed.items():
-            live, kind = self._read(body) or (None, None)
+            readable = self._read(body)
+            if readable is None:
+                if oid == me:
+                    continue  # the handler creates it, or fails like any other on it
+                return self._refusal_of_unreadable(borrow, oid, body)
+            live, kind = readable
             # The ID of an entity's body is refused, because two IDs of one object would yield two copies.
-            if live is not None and live.oid != oid:
+            if live.oid != oid:
                 return _not_found(borrow, oid)
             if oid == me:
-                continue
-            if live is None and (image := self._store.image(body)) and image.kind in borrow.wanted[oid]:
-                if self._store.is_damaged(body):
-                    return DamagedObject(image).refusal()
-                raise _Unreadable(body)
-            if kind is not None and not kind.plugin and USER not in borrow.wanted[oid]:
+                continue  # it is not copied, so the other rules do not apply
+            if not kind.plugin and USER not in borrow.wanted[oid]:
                 remedy = "annotate `me` with their class in a @plugin.method or @plugin.on_join"
                 reason = f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
                 return self._mistake(borrow, reason)
-            if live is None or kind is None or oid in self._loans.withheld:
+            if oid in self._loans.withheld:  # a user who is being erased
                 return _not_found(borrow, oid)
             if kind.name not in borrow.wanted[oid]:
                 return self._mistake(borrow, _not_found(borrow, oid).reason)
-            if isinstance(live, RoomObject) or not (
-                live.named or isinstance(live, Entity) or oid in borrow.chunks
-            ):
+            has_lendable_type = live.named or isinstance(live, Entity) or oid in borrow.chunks
+            if isinstance(live, RoomObject) or not has_lendable_type:
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"
                 return self._mistake(borrow, f"{kind.name} {format_oid(oid)}: {reason}")
             try:
@@ -244,6 +255,15 @@ class Borrowers:
             reason = f"a transaction can borrow {BORROWED_BYTES} bytes; make the largest object `me`"
             return ClientError("too_large", reason)
         return None
+
+    def _refusal_of_unreadable(self, borrow: Borrow, oid: int, body: int) -> ClientError:
+        """Return the error for an object that cannot be loaded, or raise _Unreadable if waiting may help."""
+        image = self._store.image(body)
+        if image is None or image.kind not in borrow.wanted[oid]:
+            return _not_found(borrow, oid)
+        if self._store.is_damaged(body):
+            return DamagedObject(image).refusal()
+        raise _Unreadable(body)
 
     def _mistake(self, borrow: Borrow, reason: str) -> ClientError:
         """Return the error for an object that exists, but does not fit. New code may be able to borrow it."""
@@ -264,16 +284,21 @@ class Borrowers:
     def _travel(self, borrow: Borrow, needed: dict[int, int], absent: list[int], *, returns: bool) -> None:
         """Borrow the objects here, unless the transaction `returns` to this group, and go to the next one."""
         me, group_of = borrow.call.target, self._router.groups.of
-        last = group_of(borrow.seen.get(me, me))
-        stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last]
+        # The group of `me` comes last, so the other objects there need no stop of their own.
+        last_group = group_of(borrow.seen.get(me, me))
+        stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last_group]
         addresses = [Address(oid, borrow.seen.get(oid, 0)) for oid in (*stops, me)]
         if stalled := next(filter(self._is_unreachable, addresses), None):
-            self._send(borrow, stalled)
+            self._send(borrow, stalled)  # before taking loans that it would hold throughout the outage
             return
         for oid, body in needed.items():
-            # A player's own object that others compete for is reserved, or it would always be lent on return.
             is_taken = body in self._loans.locks and body != self._loans.granted
-            if is_taken and (not returns or self._is_callers(borrow, body) or self._loans.is_stalled(body)):
+            if not is_taken:
+                continue
+            # A transaction that returns here can usually leave the object for then. A player's own object
+            # that others compete for is reserved now, or it would always be lent on return.
+            is_needed_now = not returns or self._is_callers(borrow, body)
+            if is_needed_now or self._loans.is_stalled(body):
                 self._wait(self._keep_granted(borrow, needed), Address(oid, body))
                 return
         borrow = self._keep_granted(borrow, needed) if returns else self._borrow(borrow, needed.values())
@@ -289,8 +314,12 @@ class Borrowers:
         A shared `me`, such as a bank, is left free, or everyone would queue for a round trip each.
         """
         body = self._loans.granted
+        if body not in needed.values():
+            return borrow
         is_shared_me = needed.get(borrow.call.target) == body and not self._is_callers(borrow, body)
-        return self._borrow(borrow, [body]) if body in needed.values() and not is_shared_me else borrow
+        if is_shared_me:
+            return borrow
+        return self._borrow(borrow, [body])
 
     def _borrow(self, borrow: Borrow, bodies: Iterable[int]) -> Borrow:
         copies = [self._lend(*known, borrow) for known in map(self._read, bodies) if known]
@@ -304,14 +333,17 @@ class Borrowers:
         return replace(self._lending.lend(live, kind, borrow), readings=readings)
 
     def _pass_on(self, borrow: Borrow, address: Address) -> None:
+        """Follow an object that is not at its address, or end the transaction if it does not exist."""
         following = self._addresses.following(address)
         if following is not None:
             self._send(borrow, following)
-        elif address.oid != borrow.call.target:
+            return
+        if address.oid != borrow.call.target:
             self._refuse(borrow, _not_found(borrow, address.oid))
-        elif self._executor.queue(
-            self._calls.invocation(borrow.call, address.oid), replace(borrow, copies=[], to=address)
-        ):
+            return
+        invocation = self._calls.invocation(borrow.call, address.oid)
+        is_queued = self._executor.queue(invocation, replace(borrow, copies=[], to=address))
+        if is_queued:
             self._release(borrow)  # the call ahead of it may create its target
         elif borrow.call.missing_ok or borrow.timer:
             self._end(borrow, Outcome())
@@ -343,6 +375,7 @@ class Borrowers:
         if borrow.is_awaited and (is_stalled or waiting >= WAITING_TRANSACTIONS):
             self._give_up(borrow, f"object {format_oid(address.oid)} is in use by other transactions")
             return
+        # Wait-die: only a transaction that is older than the holder may keep its loans while it waits.
         if is_stalled or borrow.ticket >= self._loans.ticket_of(body):
             borrow = self._release(borrow)
         self._loans.wait(body, replace(borrow, to=address))
@@ -350,50 +383,70 @@ class Borrowers:
     # --- the end ---
 
     def _run(self, borrow: Borrow, here: dict[int, int]) -> None:
+        """Run the handler of a transaction that has all its objects, unless a reload has invalidated them."""
         call, plugins = borrow.call, self._dispatcher.plugins
         at_me = Address(call.target, here.pop(call.target))
         # An object that is here is used directly, even if it was lent to this transaction.
         copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
-        own = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
+        lent_here = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
         method = plugins.called(call.method)
-        try:
-            is_known = self._latest == (method, borrow.ticket)
-            wanted = borrow.wanted if method is None or is_known else self._wanted(method, borrow)
-        except ClientError as error:
-            self._end_at_target(borrow, at_me.body, error, has_failed=True)
+        wanted = borrow.wanted
+        if method is not None and self._latest != (method, borrow.ticket):
+            try:
+                wanted = self._wanted(method, borrow)  # a reload may have changed the method's parameters
+            except ClientError as error:
+                self._end_at_target(borrow, at_me.body, error, has_failed=True)
+                return
+        wants_other_objects = wanted.keys() != borrow.wanted.keys()
+        if wants_other_objects or not all(self._is_usable(body, borrow) for body in lent_here):
+            borrow = self._release(borrow)
+            self._send(replace(borrow, wanted=wanted), at_me)  # start over
             return
-        if wanted.keys() != borrow.wanted.keys() or not all(self._is_usable(body, borrow) for body in own):
-            self._send(replace(self._release(borrow), wanted=wanted), at_me)  # start over after a reload
-            return
-        if method and (misfit := next((copy for copy in copies.values() if not self._fits(copy)), None)):
-            self._postpone(borrow, misfit.image.oid, f"a reload is changing the kind {misfit.image.kind}")
-            return
-        if method is not None and method.room:
-            self._turn.send_postponed()  # a newcomer must get the room's state from before this call
-        with self._store.unlocked(own), self._chunks.attempt(borrow) if borrow.chunks else nullcontext():
+        if method is not None:
+            for copy in copies.values():
+                if not self._fits(copy):
+                    self._postpone(borrow, copy.image.oid, f"a reload is changing the kind {copy.image.kind}")
+                    return
+            if method.room:
+                self._turn.send_postponed()  # a newcomer must get the room's state from before this call
+        chunks = self._chunks.attempt(borrow) if borrow.chunks else nullcontext()
+        with self._store.unlocked(lent_here), chunks:
             outcome = self._execute(borrow, at_me.body, {**here, **copies})
-        if outcome is None:
+        if outcome is None:  # the executor keeps it, for example for a retry
             self._release(borrow)
-        elif isinstance(outcome.error, ObjectLent):
-            self._wait(borrow, at_me, outcome.error.oid)
-        elif isinstance(outcome.error, DataMissing) and outcome.error.oid:
-            self._postpone(borrow, outcome.error.oid, outcome.error.problem)
-        elif isinstance(outcome.error, MustRead):
-            self._restart_with_reading(borrow, at_me, outcome.error)
-        elif isinstance(outcome.error, MustBorrow) and method is not None:
-            borrow = with_chunks(self._release(borrow), outcome.error.chunks)
+            return
+        if outcome.error is not None:
+            is_handled = self._handle_obstacle(borrow, method, at_me, outcome.error)
+            if is_handled:
+                return
+        self._chunks.show(borrow, outcome.edits or {})
+        for body in (at_me.body, *here.values()):
+            self._outcomes.save_transients(body)
+        self._end(borrow, outcome)
+
+    def _handle_obstacle(
+        self, borrow: Borrow, method: Method | None, at_me: Address, error: ClientError
+    ) -> bool:
+        """Wait or start over if the handler has lacked something. Returns False for any other error."""
+        if isinstance(error, ObjectLent):
+            self._wait(borrow, at_me, error.oid)
+        elif isinstance(error, DataMissing) and error.oid:
+            self._postpone(borrow, error.oid, error.problem)
+        elif isinstance(error, MustRead):
+            self._restart_with_reading(borrow, at_me, error)
+        elif isinstance(error, MustBorrow) and method is not None:  # it changes tiles of further chunks
+            borrow = with_chunks(self._release(borrow), error.chunks)
             self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)
         else:
-            self._chunks.show(borrow, outcome.edits or {})
-            for body in (at_me.body, *here.values()):
-                self._outcomes.save_transients(body)
-            self._end(borrow, outcome)
+            return False
+        return True
 
     def _restart_with_reading(self, borrow: Borrow, at_me: Address, needed: MustRead) -> None:
         if needed.reading in borrow.readings:  # for example, a reload has not reached the user's group yet
             self._postpone(borrow, needed.oid, f"{needed.reading} cannot read user {format_oid(needed.oid)}")
         else:
-            self._send(replace(self._release(borrow), readings=(*borrow.readings, needed.reading)), at_me)
+            borrow = self._release(borrow)
+            self._send(replace(borrow, readings=(*borrow.readings, needed.reading)), at_me)
 
     def _execute(
         self, borrow: Borrow, body: int, borrowed: Borrowed, error: ClientError | None = None
@@ -412,12 +465,13 @@ class Borrowers:
             invocation.positional = (member,)
         if borrow.timer is not None:
             timer = self._timer_of(borrow, body)
-            return (
-                Outcome() if timer is None else self._timer_runs.attempt(timer, invocation, borrow.failures)
-            )
-        if result is None:
+            if timer is None:
+                return Outcome()
+            return self._timer_runs.attempt(timer, invocation, borrow.failures)
+        if result is None:  # an ordinary call
             again = replace(borrow, copies=[], to=Address(call.target, body), error=None)
             return self._executor.execute(invocation, again)
+        # It is a `then` that has had to borrow. If it fails, `calls` keeps it with the result that it got.
         invocation.policy = policies.ONCE
         outcome = self._executor.execute_now(invocation)
         if borrow.rerun is not None and borrow.rerun.is_late:
@@ -437,8 +491,8 @@ class Borrowers:
 
     def _refuse(self, borrow: Borrow, error: ClientError) -> None:
         """End a transaction that cannot run. That happens at its target if it has a timer, or gets parked."""
-        is_parked = _is_failure(error) and self._can_park(borrow)
-        if borrow.timer is None and not is_parked:
+        will_park = _is_failure(error) and self._can_park(borrow)
+        if borrow.timer is None and not will_park:
             self._end(borrow, Outcome(error=error))
         else:
             missing = error.oid if isinstance(error, _Missing) else 0
@@ -448,25 +502,33 @@ class Borrowers:
     def _end_at_target(
         self, borrow: Borrow, body: int, error: ClientError | None, *, has_failed: bool = False
     ) -> None:
-        borrow, outcome = self._release(borrow), Outcome(error=error)
+        """Retry, park or end a transaction that cannot run. With `has_failed`, any error is a failure."""
+        borrow = self._release(borrow)
         if has_failed or (error is not None and _is_failure(error)):
             self._latest = None  # the next attempt finds out again what it wants
-            if self._execute(replace(borrow, wanted={}), body, {}, error) is None:
-                return
-        elif (timer := self._timer_of(borrow, body)) is None:
-            outcome.error = None
-        elif (arguments := self._arguments_without_missing(borrow)) is not None:
+            is_kept = self._execute(replace(borrow, wanted={}), body, {}, error) is None
+            if not is_kept:
+                self._end(borrow, Outcome(error=error))
+            return
+        # Only the transaction of a timer brings any other error to its target.
+        timer = self._timer_of(borrow, body)
+        if timer is None:  # it was cancelled or changed meanwhile
+            self._end(borrow, Outcome())
+            return
+        arguments = self._arguments_without_missing(borrow)
+        if arguments is not None:  # the method can do without the missing object
             self._restart_timer(borrow, replace(timer, arguments=arguments))
             return
-        else:
-            self._timer_runs.timers.remove(timer)
-            if error is not None and error.error == "not_found":  # a later run could only reach a successor
-                where = f"the timer {timer.name!r} of {format_oid(borrow.call.target)}"
-                self._dispatcher.report(f"{borrow.called} cannot run, so {where} has ended: {error.reason}")
-                self._timer_runs.list_lost(timer, error)
-                outcome.error = None
-            else:
-                self._timer_runs.repeat(timer, outcome)
+        self._timer_runs.timers.remove(timer)
+        if error is not None and error.error == "not_found":
+            # For example, a rent's payer was deleted. A later run could only charge a new user of that name.
+            where = f"the timer {timer.name!r} of {format_oid(borrow.call.target)}"
+            self._dispatcher.report(f"{borrow.called} cannot run, so {where} has ended: {error.reason}")
+            self._timer_runs.list_lost(timer, error)
+            self._end(borrow, Outcome())
+            return
+        outcome = Outcome(error=error)
+        self._timer_runs.repeat(timer, outcome)
         self._end(borrow, outcome)
 
     def _arguments_without_missing(self, borrow: Borrow) -> Message | None:
@@ -502,9 +564,9 @@ class Borrowers:
             return
         at = borrow.to.stored_id
         partition = partition_of(at) if self._router.is_local(at) else self._first_partition
-        image = self._store.image(obstacle) or next(
-            (copy.image for copy in borrow.copies if copy.image.oid == obstacle), None
-        )
+        image = self._store.image(obstacle)
+        if image is None:
+            image = next((copy.image for copy in borrow.copies if copy.image.oid == obstacle), None)
         cause = self._router.groups.of(obstacle), image and (image.kind, image.schema)
         self._executor.postpone(self._release(borrow), cause, obstacle, partition)
 
@@ -540,6 +602,7 @@ class Borrowers:
 
 
 def _is_failure(error: ClientError) -> bool:
+    """Whether an error is the game's own fault, so that new code may fix it."""
     return error.error in ("quarantined", "bad_argument", "too_large") and error.code != InvalidName.CODE
 
 

@@ -68,5 +68,7 @@ class ChunkLoans:
 def with_chunks(borrow: Borrow, needed: Chunks) -> Borrow:
     """Add chunks to a transaction. It keeps the former ones, in case the handler alternates between them."""
     chunks = borrow.chunks | needed
+    if len(chunks) > HANDLER_CHUNKS:
+        chunks = needed
     rerun = borrow.rerun or Rerun({}, may_fail=False)
-    return replace(borrow, rerun=replace(rerun, chunks=chunks if len(chunks) <= HANDLER_CHUNKS else needed))
+    return replace(borrow, rerun=replace(rerun, chunks=chunks))

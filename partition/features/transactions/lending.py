@@ -93,16 +93,24 @@ class Lending:
 
     def _on_write_back(self, back: WriteBack) -> None:
         body = self._loans.bodies.get(back.to.oid)
-        if body is None:
+        if body is None:  # an entity takes its loan along to another zone
             if (address := self._addresses.following(back.to)) is not None:
                 self._recall.note_forwarded(back.ticket)
                 self._router.send(address.stored_id, replace(back, to=address))
-        elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == back.ticket:
-            is_changed = back.edits != {} or loan.unconverted is not None
-            images = self._write(body, back, loan.unconverted) if is_changed else []
-            self._loans.end(body)
-            if images:
-                self._commit(images, back.caller, back.method or "plugin reload")
+            return
+        loan = self._loans.loan_of(body)
+        if loan is None:
+            return
+        is_own_loan = loan.ticket == back.ticket
+        if not is_own_loan:
+            return  # a recovery has ended its loan, and another transaction has borrowed the object since
+        has_edits = back.edits != {}  # None deletes the object
+        images: list[Image] = []
+        if has_edits or loan.unconverted is not None:
+            images = self._write(body, back, loan.unconverted)
+        self._loans.end(body)
+        if images:
+            self._commit(images, back.caller, back.method or "plugin reload")
 
     def _write(self, body: int, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Edit the live object, which keeps its baselines, or else the image."""
@@ -117,14 +125,17 @@ class Lending:
                 if edits is None:
                     transaction.delete(body)
                     return transaction.finish()
-                is_current = live and kind and kind.is_current(image, live) and unconverted is None
-                if live and kind and is_current and not _has_invisible_members(live):
-                    _edit(live, kind, edits)
-                    if images := transaction.finish():  # which ignores a mere change from 1 to 1.0
-                        return images
+                if live and kind and unconverted is None:
+                    matches_image = kind.is_current(image, live) and not _has_invisible_members(live)
+                    if matches_image:
+                        _edit(live, kind, edits)
+                        images = transaction.finish()
+                        if images:  # it ignores a mere change from 1 to 1.0, which the image must get
+                            return images
         except (*MISFIT_ERRORS, LookupError, ClientError, PluginLoadError):
             if transaction.is_applied:
                 raise
+        # The handler has committed, so nothing may refuse its edits.
         transaction.roll_back()
         return self._write_image(image, back, unconverted)
 
@@ -176,6 +187,7 @@ def owner_of(live: Object) -> int:
 
 
 def _has_invisible_members(live: Object) -> bool:
+    """Whether the stored values have members that the running plugin does not declare."""
     return live._invisible is not None and bool(live._invisible.parts)
 
 
@@ -188,6 +200,7 @@ def _edit(live: Object, kind: Kind, edits: Mapping[str, Edit]) -> None:
 
 
 def _values_of(unconverted: Unconverted | None, edited: Container[str]) -> TransientValues:
+    """Return the transient values that a reload has kept with a loan, except those that edits replace."""
     if unconverted is None:
         return TransientValues({})
     values = {name: value for name, value in unpack(unconverted.values).items() if name not in edited}
@@ -208,8 +221,9 @@ def _convert_edited(
         before, after = convert(kind, former, transients), convert(kind, image, transients)
     except (*MISFIT_ERRORS, PluginLoadError):
         return None
-    return after.image or image, {
+    changed_transients = {
         name: after.values.get(name, kind.fields[name].default)
         for name in kind.transients
         if name in removed or after.values.get(name) != before.values.get(name)
     }
+    return after.image or image, changed_transients

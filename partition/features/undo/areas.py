@@ -41,10 +41,14 @@ def describe_area(request: DescribeArea, dispatcher: Dispatcher, now: float) -> 
         raise ClientError("bad_argument", reason)
     # A chunk is stored with the zone of its first tile, and an entity leaves its zone late.
     margin, size = CHUNK_TILES // tiles.resolution, declared.zone_size
-    columns, rows = (
-        range(max(low - margin, 0) // size, min(high + margin, end) // size + 1)
-        for low, high, end in ((left, right, whole[2]), (top, bottom, whole[3]))
-    )
+
+    def zones_along(low: int, high: int, length: int) -> range:
+        first_tile = max(low - margin, 0)
+        last_tile = min(high + margin, length - 1)
+        return range(first_tile // size, last_tile // size + 1)
+
+    columns = zones_along(left, right, tiles.width)
+    rows = zones_along(top, bottom, tiles.height)
     squares = [(0, 0)] if request.instance else list(product(columns, rows))
     if len(squares) > MAX_AREA_ZONES:
         reason = f"the area and its edges lie in {len(squares)} zones; restore {MAX_AREA_ZONES} at a time"
@@ -68,8 +72,10 @@ def describe_area(request: DescribeArea, dispatcher: Dispatcher, now: float) -> 
 
 
 def _find_world(worlds: Mapping[str, WorldKind], name: str) -> WorldKind:
-    if name in worlds or (not name and len(worlds) == 1):
-        return worlds[name or next(iter(worlds))]
+    if name in worlds:
+        return worlds[name]
+    if not name and len(worlds) == 1:
+        return next(iter(worlds.values()))
     problem = f"no attached plugin has a world {name!r}" if name else "name the world with --world"
     raise ClientError("not_found", f"{problem}; the worlds: {', '.join(sorted(worlds)) or 'none'}")
 

@@ -69,7 +69,10 @@ def _fields_by_identifier(values: Mapping[Path, Any]) -> dict[str, set[str]]:
     """Map each string and integer in an object to the fields in which it occurs."""
     fields: dict[str, set[str]] = {}
     for path, value in values.items():
-        for identifier in _identifiers([value, path[-1]] if len(path) > 1 else value):
+        contents = [value]
+        if len(path) > 1:
+            contents.append(path[-1])  # the key of a map's entry can name an item too
+        for identifier in _identifiers(contents):
             fields.setdefault(identifier, set()).add(path[0])
     return fields
 
@@ -77,8 +80,10 @@ def _fields_by_identifier(values: Mapping[Path, Any]) -> dict[str, set[str]]:
 def _identifiers(value: Any) -> Iterator[str]:
     if type(value) in (str, int) and value != "":
         yield str(value)
-    elif isinstance(value, list | dict):
-        for item in value.values() if isinstance(value, dict) else value:
+    elif isinstance(value, dict):
+        yield from _identifiers(list(value.values()))
+    elif isinstance(value, list):
+        for item in value:
             yield from _identifiers(item)
 
 
@@ -97,7 +102,10 @@ def _check_items(name: str, versions: Sequence[list[Any]], items: list[Any]) -> 
     """A list without duplicates must get none, and a list of sorted records must stay sorted."""
     if _has_duplicates(items) and not any(map(_has_duplicates, versions)):
         raise Conflict(f"has the same item in {name} again, which may be a set")
-    for member in items[0] if items and isinstance(items[0], dict) else ():
+    has_records = items and isinstance(items[0], dict)
+    if not has_records:
+        return
+    for member in items[0]:
         orders = set.intersection(*(_orders(version, member) for version in versions))
         if orders - _orders(items, member):
             raise Conflict(f"has a different {name} now, which may be sorted by {member}")
@@ -123,16 +131,19 @@ def _check_positions(path: Path, known: Sequence[Mapping[Path, Any]], items: lis
     for other, value in known[-1].items():
         if other == path:
             continue
-        if all(
+        has_same_lengths = all(
             isinstance(state.get(other), list) and len(state[other]) == len(state[path]) for state in known
-        ):
+        )
+        if has_same_lengths:
             raise Conflict(f"may have {describe_path(path)} and {describe_path(other)} as parallel lists")
         if type(value) is not int or not 0 <= value < len(present):
             continue
-        former = known[1].get(other)
+        former = known[1].get(other)  # right after the change
         if former == value:
+            # It has always been a valid index, and would now point past the end.
             is_broken = len(items) <= value < min(len(before), len(after))
         else:
+            # For example, `selected` was set after the change, and would now point at another item.
             was_index = type(former) is not int or former < max(1, len(after))
             is_broken = was_index and items[value : value + 1] != [present[value]]
         if is_broken:

@@ -81,8 +81,10 @@ def reversed_in(
     if before is None:
         raise Conflict("was changed")
     own, later = other_differences(before, after, rules), other_differences(after, present, rules)
-    if later and (rules.has_timer or not only_moves_items(own, rules)):
-        raise _unmergeable(own, later, rules)
+    if later:  # more than counters has changed since, so only rule 3 can apply
+        is_mergeable = not rules.has_timer and only_moves_items(own, rules)
+        if not is_mergeable:
+            raise _unmergeable(own, later, rules)
     result = _merge_map(present, after, before, (), rules)
     if own and later:
         check_links(States(before, after, present), result, rules.is_counter, rules.sensitive)
@@ -123,16 +125,17 @@ def only_moves_items(differences: list[Difference], rules: MergeRules) -> bool:
     Lists that grow or shrink in step are taken for parallel lists, not for inventories.
     """
     growths = [len(new) - len(old) for _, old, new in differences if _are(list, old, new)]
-    return len(set(growths)) == len(growths) and all(
-        _moves_items(difference, rules) for difference in differences
-    )
+    has_parallel_lists = len(set(growths)) < len(growths)
+    return not has_parallel_lists and all(_moves_items(difference, rules) for difference in differences)
 
 
 def _moves_items(difference: Difference, rules: MergeRules) -> bool:
     path, old, new = difference
     if path[0] in rules.sensitive:
         return False
-    return len(path) > 1 if old is ABSENT or new is ABSENT else _is_inventory(difference, rules)
+    if old is ABSENT or new is ABSENT:
+        return len(path) > 1  # an entry of a map is an item, but a field of the object is not
+    return _is_inventory(difference, rules)
 
 
 def _is_inventory(difference: Difference, rules: MergeRules) -> bool:
@@ -144,14 +147,18 @@ def _is_inventory(difference: Difference, rules: MergeRules) -> bool:
     item_types = (str, dict, int) if rules.names_amounts(path) else (str, dict)
     if not any(_are(item_type, *old, *new) for item_type in item_types):
         return False
-    kept, remaining = (count_items(old) & count_items(new)).total(), iter(old)
+    kept = (count_items(old) & count_items(new)).total()
+    # The kept items must come first, in their former order. Each `in` consumes the iterator up to its match.
+    remaining = iter(old)
     return all(item in remaining for item in new[:kept])
 
 
 def _unmergeable(own: list[Difference], later: list[Difference], rules: MergeRules) -> Conflict:
     """Explain why a change cannot be merged, and name the numbers that prevent it."""
     blocking = [difference for difference in own if not _moves_items(difference, rules)]
-    candidates = _integer_names(later, rules) or (() if rules.has_timer else _integer_names(blocking, rules))
+    candidates = _integer_names(later, rules)
+    if not candidates and not rules.has_timer:
+        candidates = _integer_names(blocking, rules)
     later_paths = {difference.path for difference in later}
     for path, _, _ in blocking or own:
         if path in later_paths:
@@ -186,14 +193,18 @@ def _merge_value(present: Any, after: Any, before: Any, *, path: Path, rules: Me
         return before
     if rules.is_counter(path, present, after, before):
         result = present + (before - after)
-        if result < 0 <= min(present, after, before):
+        was_never_negative = min(present, after, before) >= 0  # otherwise the game allows debts
+        if result < 0 and was_never_negative:
             raise Conflict(f"has only {present} {describe_path(path)}, not {after - before}")
         return result
     amounts = [0 if value is ABSENT else value for value in (present, after, before)]
-    is_entry = len(path) > 1 and rules.is_counter(path, *amounts)
-    if is_entry and (present is not ABSENT or amounts[2] > amounts[1]):
-        # A map of counters in which entries come and go has none for 0.
-        return _merge_value(*amounts, path=path, rules=rules) or ABSENT
+    is_counter_in_map = len(path) > 1 and rules.is_counter(path, *amounts)
+    if is_counter_in_map:
+        _, amount_after, amount_before = amounts
+        gives_back = amount_before > amount_after
+        if present is not ABSENT or gives_back:  # nothing can be taken from a missing entry
+            amount = _merge_value(*amounts, path=path, rules=rules)
+            return amount or ABSENT  # a map of counters in which entries come and go has none for 0
     if _are(dict, present, after, before):
         return _merge_map(present, after, before, path, rules)
     if all(_is_inventory(Difference(path, *pair), rules) for pair in ((before, after), (after, present))):
@@ -202,13 +213,18 @@ def _merge_value(present: Any, after: Any, before: Any, *, path: Path, rules: Me
 
 
 def _merge_inventory(present: list[Any], after: list[Any], before: list[Any], name: str) -> list[Any]:
+    """Take back the items that a change has added to a list, and return those that it has removed."""
     old, new = count_items(before), count_items(after)
-    for missing in (new - old) - count_items(present):
-        raise Conflict(f"no longer has {msgpack.unpackb(missing, strict_map_key=False)!r} in {name}")
+    added = new - old
+    if missing := added - count_items(present):
+        example = msgpack.unpackb(next(iter(missing)), strict_map_key=False)
+        raise Conflict(f"no longer has {example!r} in {name}")
     if len(before) == len(after) == len(present):
         raise Conflict(f"has a different {name} now, which may be a list of fixed length")
     removed = old - new
-    result = [*_without(present, new - old), *(item for item in before if _take(removed, item))]
+    returned = [item for item in before if _take(removed, item)]
+    result = _without(present, added) + returned
+    # A list that the game has always kept sorted stays sorted.
     if any(_are(sortable, *before, *after, *present) for sortable in (str, int)):
         for is_descending in (False, True):
             if all(items == sorted(items, reverse=is_descending) for items in (before, after, present)):
@@ -223,6 +239,7 @@ def _without(items: list[Any], removed: Counter[bytes]) -> list[Any]:
 
 
 def _take(remaining: Counter[bytes], item: Any) -> bool:
+    """Count one occurrence of an item off, and return whether one was left."""
     key = msgpack.packb(item)
     remaining[key] -= 1
     return remaining[key] >= 0

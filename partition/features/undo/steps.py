@@ -50,13 +50,11 @@ class Expectation(NamedTuple):
         unchanged = dict(self.context)
         for name, value in (current or {}).items():
             if name in unchanged and _abridge(value) == unchanged[name]:
-                unchanged[name] = value
-        after, before = (
-            None if part is None else {**unchanged, **part} for part in (self.present, self.target)
-        )
-        reversed_in(
-            with_timers(current, self.new_timers), after, before, rules._replace(has_timer=self.has_timer)
-        )
+                unchanged[name] = value  # in place of its digest
+        after = None if self.present is None else {**unchanged, **self.present}
+        before = None if self.target is None else {**unchanged, **self.target}
+        current = with_timers(current, self.new_timers)
+        reversed_in(current, after, before, rules._replace(has_timer=self.has_timer))
 
 
 class Step(NamedTuple):
@@ -77,23 +75,30 @@ class Step(NamedTuple):
         """Return the object's fields after the step, or raise Conflict."""
         rules, expectation = MergeRules(self.counters, sensitive), self.expectation
         if self.volatile is not None and self.after is not None and expectation is not None:
-            if current is None and self.before is None:
-                return None
-            if self.before is None:
+            if self.before is None:  # the step removes the object
+                if current is None:
+                    return None
                 expectation = expectation._replace(new_timers={})
-            for path in self.volatile if current is not None else ():
-                assert current is not None
-                if path[0] in self.after:
-                    current = _with_value_of(self.after, current, path)
-                elif path[0] in current:
-                    expectation = expectation._replace(
-                        context={**expectation.context, path[0]: current[path[0]]}
-                    )
+            if current is not None:
+                current, expectation = _ignoring(self.volatile, current, self.after, expectation)
         if expectation is not None:
             expectation.check(current, rules)
         if current is None or self.after is None or self.before is None:
             return reversed_in(current, self.after, self.before, rules)
         return reversed_in(current, {**current, **self.after}, {**current, **self.before}, rules)
+
+
+def _ignoring(
+    paths: Sequence[Sequence[Any]], current: Fields, planned: Fields, expectation: Expectation
+) -> tuple[Fields, Expectation]:
+    """Make the values at some paths look unchanged since the plan, such as the growth of a crop."""
+    for path in paths:
+        name = path[0]
+        if name in planned:  # the undo changes this field, so pretend that it still has the planned value
+            current = _with_value_of(planned, current, path)
+        elif name in current:  # the field stays, so pretend that the plan has seen its current value
+            expectation = expectation._replace(context={**expectation.context, name: current[name]})
+    return current, expectation
 
 
 def _with_value_of(source: Fields, fields: Fields, path: Sequence[Any]) -> Fields:

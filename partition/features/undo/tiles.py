@@ -26,5 +26,7 @@ def reversed_tiles(present: Fields | None, after: Fields | None, before: Fields 
             raise Conflict(f"has a different tile at {describe_tile(present, (layer, index))} now")
         ids[index] = old
     # Only an operator's edit replaces a stored ground.
-    ground = before.get("ground") if before and present["ground"] == after.get("ground") else None
-    return {**present, "ground": ground or present["ground"], "changes": pack_changes(changes)}
+    ground = present["ground"]
+    if before and before.get("ground") and ground == after.get("ground"):
+        ground = before["ground"]
+    return {**present, "ground": ground, "changes": pack_changes(changes)}

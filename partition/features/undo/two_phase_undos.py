@@ -56,12 +56,16 @@ class TwoPhaseUndos:
                 return
             if self._outcomes.executor.wait_if_lent(step.oid, undo):
                 return
-            if step.entity and step.oid not in self._store and self._follow_entity(undo, step):
-                return
-            if undo.phase == TAKE and step.entity and step.kind != TIMER and step.target is None:
+            if step.entity and step.oid not in self._store:
+                is_forwarded = self._follow_entity(undo, step)
+                if is_forwarded:
+                    return
+            removes_entity = step.entity and step.kind != TIMER and step.target is None
+            if undo.phase == TAKE and removes_entity:
                 # If a later step is refused, the entity must return where and as it is now.
                 undo = _with_step(undo, replace(step, present=self._all_fields(step)))
-            undo = self._next(undo, self._reverse(undo, step))
+            problem = self._reverse(undo, step)
+            undo = self._next(undo, problem)
         self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
 
     def _all_fields(self, step: Reversal) -> dict[str, Any]:
@@ -81,12 +85,14 @@ class TwoPhaseUndos:
 
     @staticmethod
     def _next(undo: Undo, problem: str) -> Undo:
-        if undo.phase == TAKE and problem:
-            return replace(undo, phase=RETURN, at=undo.at - 1, problem=problem)
-        if undo.phase == TAKE and undo.at + 1 < len(undo.reversals):
-            return replace(undo, at=undo.at + 1)
+        """Advance by one step. TAKE goes forward through the objects, and the other phases go back."""
         if undo.phase == TAKE:
+            if problem:
+                return replace(undo, phase=RETURN, at=undo.at - 1, problem=problem)
+            if undo.at + 1 < len(undo.reversals):
+                return replace(undo, at=undo.at + 1)
             return replace(undo, phase=GIVE)
+        # It is too late to refuse, so problems are only collected for the operator.
         if problem:
             problem = f"this could not be restored: {problem}"
         return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
@@ -130,7 +136,11 @@ class TwoPhaseUndos:
         if step.oid not in self._store:
             return "has lost its entity"
         ids = {timer.name: timer.oid for timer in self._timers.of_objects({step.oid})}
-        after, before = (timer and {**timer, "target": step.oid} for timer in (after, before))
+        # The entity may have another body than when the undo was planned.
+        if after:
+            after = {**after, "target": step.oid}
+        if before:
+            before = {**before, "target": step.oid}
         oid = ids.get(step.name) or self._objects.allocate(partition_of(step.oid))
         return self._timers.reverse(oid, after, before)
 

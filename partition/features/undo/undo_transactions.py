@@ -64,9 +64,7 @@ class UndoTransactions:
         self._router = core.router
         self._timers = core.timers
         self._turn = core.turn
-        core.router.handle(
-            UndoTransaction, lambda undo: (self._write if undo.is_committed else self._borrow)(undo)
-        )
+        core.router.handle(UndoTransaction, self._advance)
 
     def begin(self, action: bytes, record: int, reversals: list[Reversal], by: str) -> None:
         """Start the transaction of an undo whose result goes to `record`. `by` is the operator."""
@@ -80,9 +78,16 @@ class UndoTransactions:
             ),
         )
 
+    def _advance(self, undo: UndoTransaction) -> None:
+        if undo.is_committed:
+            self._write(undo)
+        else:
+            self._borrow(undo)
+
     # --- before the commit point ---
 
     def _borrow(self, undo: UndoTransaction) -> None:
+        """Check and borrow the objects from the index `undo.at` on, for as long as they are in this group."""
         if self._recall.covers(undo.ticket):
             self._refuse(undo, "a recovery has interrupted it")
             return
@@ -108,7 +113,8 @@ class UndoTransactions:
             except ClientError as error:
                 self._refuse(undo, error.reason)
                 return
-            undo.parts[undo.at] = replace(part, edits=edits, room=self._lend(undo, part))
+            room = self._lend(undo, part)
+            undo.parts[undo.at] = replace(part, edits=edits, room=room)
             undo = replace(undo, at=undo.at + 1)
         self._write(replace(undo, at=undo.at - 1, is_committed=True))
 
@@ -127,17 +133,21 @@ class UndoTransactions:
 
     def _wait(self, undo: UndoTransaction, body: int) -> None:
         loan = self._loans.loan_of(body)
-        if loan is not None and (self._loans.is_stalled(body) or undo.ticket >= loan.ticket):
-            undo = self._release(undo)
+        if loan is not None:
+            is_younger = undo.ticket >= loan.ticket  # wait-die: only the older one may keep its loans
+            if is_younger or self._loans.is_stalled(body):
+                undo = self._release(undo)
         self._loans.wait(body, undo)
 
     def _check(self, undo: UndoTransaction, part: UndoPart) -> Edits:
         """Return the edits that reverse an object. Raises ClientError if it or its timers have changed."""
         body, step = part.to.stored_id, part.reversal
         for planned in part.timers:
-            if planned.present is not None and planned.volatile is None and not self._has(body, planned):
+            is_cancelled = planned.present is not None
+            repeats = planned.volatile is not None  # so its due time keeps changing
+            if is_cancelled and not repeats and not self._has_timer(body, planned):
                 raise ClientError("refused", f"the timer {planned.name} has fired or was changed")
-        if step is None:
+        if step is None:  # only its timers change
             return {}
         try:
             if part.to.oid in self._loans.withheld:
@@ -150,7 +160,7 @@ class UndoTransactions:
         except ClientError as error:
             raise ClientError("refused", f"{_title(part, step)} {error.reason}") from None
 
-    def _has(self, body: int, planned: Reversal) -> bool:
+    def _has_timer(self, body: int, planned: Reversal) -> bool:
         """Whether an object's timer is still the one that the plan cancels."""
         timer, fields = self._timers.find(body, planned.name), planned.present or {}
         return timer is not None and all(
@@ -161,10 +171,12 @@ class UndoTransactions:
         timers = self._timers.of_objects({part.to.stored_id})
         new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in step.timers}
         expectation = Expectation(step.present, step.target, step.context or {}, step.has_timer, new_timers)
-        target, kind = step.target, self._dispatcher.plugins.kinds.by_name.get(step.kind)
-        if step.present is None and target is not None and kind and issubclass(kind.cls, Entity):
-            target = respawned(kind.cls, target, self._turn.world_time)
-            expectation = expectation._replace(target=target)
+        target = step.target
+        if step.present is None and target is not None:  # the undo brings a deleted object back
+            kind = self._dispatcher.plugins.kinds.by_name.get(step.kind)
+            if kind is not None and issubclass(kind.cls, Entity):
+                target = respawned(kind.cls, target, self._turn.world_time)
+                expectation = expectation._replace(target=target)
         return Step(step.present, target, frozenset(step.counters), expectation, step.volatile)
 
     def _rivals(self, undo: UndoTransaction, part: UndoPart, step: Reversal) -> list[int]:
@@ -172,13 +184,16 @@ class UndoTransactions:
         kind = self._dispatcher.plugins.kinds.by_name.get(step.kind)
         if kind is None or not kind.unique:
             return []
-        return [
-            other.to.stored_id
-            for other in undo.parts
-            if other is not part and other.reversal is not None and other.reversal.kind == step.kind
-            if partition_of(other.to.stored_id) == partition_of(part.to.stored_id)
-            if any(name in (other.reversal.present or ()) for name in kind.unique)
-        ]
+        rivals = []
+        for other in undo.parts:
+            if other is part or other.reversal is None or other.reversal.kind != step.kind:
+                continue
+            if partition_of(other.to.stored_id) != partition_of(part.to.stored_id):
+                continue  # values are unique only within a partition
+            changed_fields = other.reversal.present or {}
+            if any(name in changed_fields for name in kind.unique):
+                rivals.append(other.to.stored_id)
+        return rivals
 
     def _lend(self, undo: UndoTransaction, part: UndoPart) -> str:
         """Store the loan of an object, even if it has yet to be restored. Return its room, if it has one."""
@@ -212,25 +227,38 @@ class UndoTransactions:
     # --- after the commit point ---
 
     def _write(self, undo: UndoTransaction) -> None:
+        """Write the objects from the index `undo.at` down, for as long as they are in this group."""
         end = undo.at - PARTS_PER_TURN
         while undo.at >= 0:
             if undo.at == end:
                 self._recall.note_forwarded(undo.ticket)
                 self._continue_later(undo)
                 return
-            part, problem = undo.parts[undo.at], "a recovery has lost part of it"
+            part = undo.parts[undo.at]
             body = self._loans.bodies.get(part.to.oid)
             if body is None:
-                is_local = self._router.is_local(part.to.stored_id)
-                if address := self._addresses.following(part.to) if is_local else part.to:
+                address = self._address_of_loan(part)
+                if address is not None:
                     self._recall.note_forwarded(undo.ticket)
                     self._send(undo, address)
                     return
-            elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == undo.ticket:
+            if body is not None and self._holds_loan(undo, body):
                 problem = self._write_part(undo, part, body)
+            else:
+                problem = "a recovery has lost part of it"
             self._release_room(part)
             undo = replace(undo, at=undo.at - 1, problem=undo.problem or problem)
         self._router.send(undo.record, Undone(undo.record, False, undo.problem))
+
+    def _address_of_loan(self, part: UndoPart) -> Address | None:
+        """Return where to look for a loan that this group does not have, or None if it is lost."""
+        if not self._router.is_local(part.to.stored_id):
+            return part.to
+        return self._addresses.following(part.to)  # an entity takes its loan along to other zones
+
+    def _holds_loan(self, undo: UndoTransaction, body: int) -> bool:
+        loan = self._loans.loan_of(body)
+        return loan is not None and loan.ticket == undo.ticket
 
     def _write_part(self, undo: UndoTransaction, part: UndoPart, body: int) -> str:
         """Change an object and its timers, and end its loan. Return why it could not be restored, or ""."""
@@ -241,8 +269,10 @@ class UndoTransactions:
                 self._write_timers(part, body, Outcome(), caller)
             self._router.send_first(body, back)
             return ""
+        # A write-back cannot create an object. It only ends the loan, and `reverse` then restores the object.
         self._router.send_first(body, back)
-        with self._store.unlocked([body] if body in self._store.lent else []):  # its waiters run later
+        still_locked = [body] if body in self._store.lent else []  # for its waiters, which run later
+        with self._store.unlocked(still_locked):
             outcome = reverse(self._dispatcher, body, step, self._step(part, step), caller)
         self._write_timers(part, body, outcome, caller)
         if outcome.error is None:
@@ -265,16 +295,25 @@ def _parts(reversals: list[Reversal]) -> list[UndoPart]:
     """Join each object with its timers. Restored ones are written last, when their unique values are free."""
     parts: dict[int, UndoPart] = {}
     for step in reversals:
-        if step.entity:
-            to = Address(step.entity, 0 if step.oid == step.entity else step.oid)
-        else:
-            to = Address((step.present or step.target or {})["target"] if step.kind == TIMER else step.oid)
+        to = _address_of(step)
         part = parts.get(to.oid) or UndoPart(to)
-        is_timer = step.kind == TIMER
-        parts[to.oid] = (
-            replace(part, timers=[*part.timers, step]) if is_timer else replace(part, reversal=step)
-        )
+        if step.kind == TIMER:
+            parts[to.oid] = replace(part, timers=[*part.timers, step])
+        else:
+            parts[to.oid] = replace(part, reversal=step)
+    # Writing goes through this list backward.
     return sorted(parts.values(), key=lambda part: (partition_of(part.to.stored_id), not part.is_restored))
+
+
+def _address_of(step: Reversal) -> Address:
+    """Return the object that must be borrowed for a step. For a timer, that is its target."""
+    if step.entity:
+        is_at_home = step.oid == step.entity
+        return Address(step.entity, 0 if is_at_home else step.oid)
+    if step.kind == TIMER:
+        timer = step.present or step.target or {}
+        return Address(timer["target"])
+    return Address(step.oid)
 
 
 def _title(part: UndoPart, step: Reversal) -> str:

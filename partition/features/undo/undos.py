@@ -55,22 +55,25 @@ class Undos:
 
     def begin(self, request: BeginUndo) -> None:
         """Start an undo. Idempotent."""
-        is_busy, done = False, dict[bytes, list[bytes]]()
+        is_busy = False
+        done: dict[bytes, list[bytes]] = {}
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
-                return
+                return  # the command has repeated its request
             if record.until < self._outcomes.now:
                 self._objects.delete(oid, UndoRecord.KIND)
-            else:
-                is_busy |= record.state == "running"
-                done |= {record.action: record.actions} if record.state == "done" else {}
+            elif record.state == "running":
+                is_busy = True
+            elif record.state == "done":
+                done[record.action] = record.actions
         reversals = convert(request.reversals, list[Reversal], from_attributes=True)
         partition = self._first_partition if request.is_transaction else partition_of(reversals[0].oid)
         record_oid = self._objects.allocate(partition)
         self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
-        if not undone_actions(done).keys().isdisjoint(request.actions):
+        already_undone = undone_actions(done).keys() & request.actions
+        if already_undone:
             self._on_undone(Undone(record_oid, True, "another undo has reversed the same actions"))
-        elif not request.is_transaction:
+        elif not request.is_transaction:  # see `two_phase_undos`
             undo = Undo(request.action, record_oid, reversals, operator=request.operator)
             self._router.send(record_oid, undo)
         elif is_busy:

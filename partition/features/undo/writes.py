@@ -72,7 +72,8 @@ def _read_for_undo(
 ) -> tuple[Kind, dict[str, Any] | None]:
     """Return an object's kind, and the fields that an undo compares if it exists."""
     kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
-    if kind is None or kind.schema != schema or (image is not None and image.schema != schema):
+    is_stored_differently = image is not None and image.schema != schema
+    if kind is None or kind.schema != schema or is_stored_differently:
         raise ClientError("refused", "is stored by another version of its plugin now")
     if image is None:
         return kind, None
@@ -90,7 +91,8 @@ def _reverse(
 ) -> dict[str, Any] | None:
     """Make a step's change. Return the fields that it sets in an existing object, or None if it deletes."""
     kind, present = stored
-    if kind.name in plugins.rooms and (step.after is None or step.before is None):
+    creates_or_deletes = step.after is None or step.before is None
+    if creates_or_deletes and kind.name in plugins.rooms:
         return {}  # a room's object exists exactly as long as the room
     try:
         if issubclass(kind.cls, StoredChunk):
