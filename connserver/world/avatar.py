@@ -185,7 +185,8 @@ class Avatar(Entity):
         has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
         continues = time < route.end or self.cs_intent.startswith(DETOUR)
         if continues and has_former_speed and 0 <= self.speed < former_speed:
-            start, x, y = self._departure(tiles := self.tiles, time)
+            tiles = self.tiles
+            start, x, y = self._departure(tiles, time)
             rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
             self.route = tiles._pack_route(start, self.speed, [x, y, *rest])
             if self._has_intent and not read_route(self.route).speed:

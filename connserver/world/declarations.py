@@ -71,7 +71,9 @@ class WorldDeclaration:
 
     def map_of(self, place: str) -> TileMap:
         """Return the declared map of a place. Raises KeyError if a reload has removed it."""
-        if (tiles := self.maps.get(stored := place.partition("/")[0])) is None:
+        stored = place.partition("/")[0]
+        tiles = self.maps.get(stored)
+        if tiles is None:
             raise KeyError(
                 f"{self.describe_missing_map(stored)}; declare it again, or use world.migrate(maps=…)"
             )

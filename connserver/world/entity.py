@@ -371,8 +371,9 @@ class Entity(Object):
     def _cs_follow(self, target: Position, speed: float | None, distance: float) -> bool:
         if (line := self._cs_line_to(target)) is None:
             return False
-        goal = line[1]
-        if dist(line[0], goal) <= distance and self.can_see(target if self._has_intent else goal):
+        position, goal = line
+        looked_at = target if self._has_intent else goal
+        if dist(position, goal) <= distance and self.can_see(looked_at):
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
             if arrives:
@@ -414,7 +415,8 @@ class Entity(Object):
     def stop(self) -> None:
         """Stop at the current position."""
         if self.is_moving:
-            start, x, y = self._departure(tiles := self.tiles, running.get().world_time)
+            tiles = self.tiles
+            start, x, y = self._departure(tiles, running.get().world_time)
             self.route = tiles._pack_route(start, 0, (x, y))
         elif self.cs_intent == WALK:
             return  # it has arrived
@@ -564,8 +566,13 @@ class Entity(Object):
     def _crossed_earlier(self, ctx: Context, map: str, key: str, at: Point, has_entered: bool) -> None:
         """Run the handler of an area whose border the entity crossed while it was lent to a transaction."""
         tiles = self.DECLARATION.world.maps.get(map)
-        for area in tiles.area_keys.unpack(key, *at) if tiles is not None else ():
-            (self.on_enter_area if has_entered else self.on_exit_area)(ctx, area)
+        if tiles is None:  # a reload has removed the map
+            return
+        for area in tiles.area_keys.unpack(key, *at):
+            if has_entered:
+                self.on_enter_area(ctx, area)
+            else:
+                self.on_exit_area(ctx, area)
 
     def _areas(self) -> list[MapObject]:
         """Return the areas that the entity has entered and not left. A removed map has none."""

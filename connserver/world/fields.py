@@ -59,7 +59,11 @@ def resolve_markers(cls: type) -> None:
     for base in reversed(cls.__mro__):
         own_table = vars(base).get(_TABLE)
         for name in table.keys() & vars(base).keys():
-            if isinstance(vars(base)[name], Sensitive) if own_table is None else name not in own_table:
+            if own_table is None:  # a mixin, or the new class itself, whose markers are still in place
+                hides_field = isinstance(vars(base)[name], Sensitive)
+            else:
+                hides_field = name not in own_table
+            if hides_field:
                 del table[name]  # a class that hides a field does so for its subclasses too
         table |= own_table or {}
         table |= {name: value for name, value in vars(base).items() if isinstance(value, Visible)}
@@ -71,7 +75,8 @@ def resolve_markers(cls: type) -> None:
         elif not isinstance(value, property):
             default = value.default if isinstance(value, Visible) else value
             setattr(cls, name, Transient(default) if marker.fast else default)
-    if type(speed := getattr_static(cls, "speed")) is Transient:
+    speed = getattr_static(cls, "speed")
+    if type(speed) is Transient:
         cast(Any, cls).speed = SpeedField(speed.default)
     setattr(cls, _TABLE, table)
 

@@ -163,6 +163,7 @@ def changed_flags(
     Flags that the IDs do not explain come from hidden layers and solid objects. They belong to what the file
     shows there, so they end when one of its tiles is replaced, but not when an empty layer gets one.
     """
+    # As large integers, the flags of all tiles are combined in one operation.
     size, original = len(flags), int.from_bytes(flags)
     old, new = _flags_by_rule(before, rule), _flags_by_rule(after, rule)
     kept = bytearray((original & ~old).to_bytes(size))
@@ -170,11 +171,14 @@ def changed_flags(
     spared = bytearray((old & ~original).to_bytes(size))
     if original != old:
         for layer, (old_ids, new_ids) in enumerate(zip(before, after, strict=True)):
-            for index in compress(count(), map(ne, old_ids, new_ids)) if old_ids != new_ids else ():
+            if old_ids == new_ids:
+                continue
+            changed_indexes = compress(count(), map(ne, old_ids, new_ids))
+            for index in changed_indexes:
                 spared[index] &= ~rule(layer, new_ids[index])
                 if old_ids[index]:
                     kept[index] = 0
-    return (int.from_bytes(kept) | new & ~int.from_bytes(spared)).to_bytes(size)
+    return (int.from_bytes(kept) | (new & ~int.from_bytes(spared))).to_bytes(size)
 
 
 def _flags_by_rule(layers: Iterable[Sequence[int]], rule: TileFlags) -> int:

@@ -22,15 +22,19 @@ of MIN_HEADROOM, so the node that is nearest to the profile is always the one th
 def profile(floors: Floors, points: Sequence[Point], level: float) -> list[Sample]:
     """Return few samples between which the level of a route is linear. It starts nearest to `level`."""
     samples = _sample_ground(floors, points, level)
-    kept = [previous := next(samples)]
+    previous = next(samples)
+    kept = [previous]
     lowest, highest = -inf, inf  # the slopes from the last kept sample that pass all later ones
     for distance, ground in samples:
         if distance - previous[0] < 1e-6:
             continue
-        if not lowest <= (ground - kept[-1][1]) / (distance - kept[-1][0]) <= highest:
+        kept_distance, kept_level = kept[-1]
+        slope = (ground - kept_level) / (distance - kept_distance)
+        if not lowest <= slope <= highest:
             kept.append(previous)
+            kept_distance, kept_level = previous
             lowest, highest = -inf, inf
-        run, rise = distance - kept[-1][0], ground - kept[-1][1]
+        run, rise = distance - kept_distance, ground - kept_level
         lowest, highest = max(lowest, (rise - TOLERANCE) / run), min(highest, (rise + TOLERANCE) / run)
         previous = distance, ground
     return kept if previous[1] == kept[-1][1] else [*kept, previous]
@@ -40,6 +44,7 @@ def _sample_ground(floors: Floors, points: Sequence[Point], level: float) -> Ite
     """Yield the ends and each border of tiles. Beyond an edge, as for a projectile, the level stays."""
 
     def reach(tile: int) -> int:
+        """Return the node of a tile onto which one can step from the current level."""
         node = floors.nearest(tile if 0 <= tile < floors.area else NONE, level)
         return node if node != NONE and abs(floors.level[node] - level) <= floors.max_rise else NONE
 
@@ -47,8 +52,11 @@ def _sample_ground(floors: Floors, points: Sequence[Point], level: float) -> Ite
         ground = level if node == NONE else floors.level_at(node, *point)
         return min(max(ground, level - MAX_END_OFFSET), level + MAX_END_OFFSET)
 
-    node, walked = reach(tile := floors.tile_at(*points[0])), 0.0
-    level = level if node == NONE else floors.level[node]
+    tile = floors.tile_at(*points[0])
+    node = reach(tile)
+    if node != NONE:
+        level = floors.level[node]
+    walked = 0.0
     yield walked, at_end(points[0])
     for start, end in pairwise(points):
         length = dist(start, end)
@@ -56,7 +64,9 @@ def _sample_ground(floors: Floors, points: Sequence[Point], level: float) -> Ite
             tile += floors.offsets[side]
             if (node := floors.linked(node, side)) == NONE:
                 node = reach(tile)
-            former, level = level, level if node == NONE else floors.level[node]
+            former = level
+            if node != NONE:
+                level = floors.level[node]
             yield walked + fraction * length, (former + level) / 2
         walked += length
     yield walked, at_end(points[-1])
@@ -77,10 +87,12 @@ def first_opaque(
     (x0, y0, first), (x1, y1, last) = start, end
 
     def under(fraction: float) -> int:
+        """Return the node of the current tile above which the line passes."""
         level = first + (last - first) * fraction
         return floors.nearest(tile, level, level + eye)
 
     def is_passable(node: int, other: int, side: int) -> bool:
+        """Whether sight passes from above a node to above another, in the tile on that side."""
         if NONE in (node, other) or floors.linked(node, side) == other:
             return True
         upper, towards = (node, side) if floors.level[node] > floors.level[other] else (other, side ^ 2)
@@ -99,9 +111,17 @@ def first_opaque(
             is_blocked = floors.is_opaque(node)
         else:  # a hole, or the inside of a hill
             is_blocked = tile == NONE or bool(floors.level[tile]) or floors.is_opaque(tile)
-        if is_blocked or not (node == former if side == NONE else is_passable(former, node, side)):
+        if is_blocked:
             return entered, tile
-    return None if node == under(1.0) else (borders[-2][0], tile)
+        if side == NONE:  # the first tile
+            if node != former:  # the line passes through a floor
+                return entered, tile
+        elif not is_passable(former, node, side):
+            return entered, tile
+    if node != under(1.0):  # it passes through a floor in the last tile
+        entered, _ = borders[-2]
+        return entered, tile
+    return None
 
 
 class Sheet:

@@ -1,4 +1,8 @@
-"""The queries of a 3D map with floors above each other. Each of its views refers to one elevation."""
+"""The queries of a 3D map with floors above each other. Each of its views refers to one elevation.
+
+Games use the scene's units and *elevations*. `Floors` uses tiles and *levels*, and its module defines those
+and *nodes*. The methods here convert between the two; `n` is the number of tiles per unit.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +74,7 @@ class FloorQueries(_Base):
     def floor_at(self, point: Point) -> Self:
         if (elevation := elevation_of(point)) is None:
             return self
+        # A shallow copy that differs only in its level.
         view = object.__new__(type(self))
         view.__dict__.update(self.__dict__, _level=self._to_level(elevation))
         return view
@@ -97,7 +102,9 @@ class FloorQueries(_Base):
         """Return a point with the elevation of the ground that it refers to."""
         view, (x, y) = self.floor_at(point), point
         node = view._node(x, y)
-        level = view._level or 0.0 if node == NONE else self._floors.level[node]
+        if node == NONE:
+            return elevated(x, y, self._to_elevation(view._level or 0.0))
+        level = self._floors.level[node]
         return elevated(x, y, self._to_elevation(level))
 
     def to_scene(self, x: float, y: float) -> ScenePoint:
@@ -175,7 +182,9 @@ class FloorQueries(_Base):
         return {tile: node // self._floors.area for tile, node in nodes.items()}
 
     def _layer_of(self, node: int, number: int) -> int:
-        return node // self._floors.area * len(FLOOR_LAYERS) + number
+        """Return the index of a node's layer among those of all floors."""
+        floor_number = node // self._floors.area
+        return floor_number * len(FLOOR_LAYERS) + number
 
     def is_free(self, x: float, y: float) -> bool:
         if self._built is not None:
@@ -192,14 +201,18 @@ class FloorQueries(_Base):
 
     def nearest_open(self, x: float, y: float, reach_tiles: int) -> Point | None:
         """Like `Grid.nearest_open`."""
-        n, points = self.resolution, islice(self._free_points(x, y, reach_tiles), MAX_POCKET_POINTS)
-        outside = (at for at in points if at[:2] == (x * n, y * n) or not is_pocket(self._floors, at[2]))
-        return next(map(self._in_units, outside), None)
+        own_position = x * self.resolution, y * self.resolution
+        for point in islice(self._free_points(x, y, reach_tiles), MAX_POCKET_POINTS):
+            free_x, free_y, node = point
+            if (free_x, free_y) == own_position or not is_pocket(self._floors, node):
+                return self._in_units(point)
+        return None
 
     def _free_points(self, x: float, y: float, reach_tiles: float) -> Iterator[Waypoint]:
         if not isfinite(x + y):
             return
-        node, x, y = self._node(x, y), x * self.resolution, y * self.resolution
+        node = self._node(x, y)
+        x, y = x * self.resolution, y * self.resolution
         self._load_around(x, y, reach_tiles + POCKET_TILES)
         if self._floors.is_free(node):
             yield x, y, node
@@ -227,16 +240,21 @@ class FloorQueries(_Base):
 
     def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
         line, node = self._line(x0, y0, x1, y1), self._node(x0, y0)
-        return bool(line and self._floors.is_free(node) and self._floors.walk(node, *line, TOUCH)[0] != NONE)
+        if line is None or not self._floors.is_free(node):
+            return False
+        last_node, _ = self._floors.walk(node, *line, TOUCH)
+        return last_node != NONE
 
     def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> Point | None:
         n, floors, node = self.resolution, self._floors, self._node(x0, y0)
         if not isfinite(x0 + y0 + x1 + y1):
             raise ValueError(f"first_obstacle: ({x0}, {y0}) and ({x1}, {y1}) must be finite")
-        column, row, line = floor(x0 * n), floor(y0 * n), (x0 * n, y0 * n, x1 * n, y1 * n)
+        line = x0 * n, y0 * n, x1 * n, y1 * n
+        column, row = floor(x0 * n), floor(y0 * n)  # the obstacle, if the start itself is blocked
         self._load_around(*line[:2], dist(line[:2], line[2:]))
         if floors.is_free(node):
-            if (obstacle := floors.walk(node, *line, TOUCH)[1]) is None:
+            _, obstacle = floors.walk(node, *line, TOUCH)
+            if obstacle is None:
                 return None
             column, row = obstacle
         return (column + 0.5) / n, (row + 0.5) / n
@@ -275,6 +293,7 @@ class FloorQueries(_Base):
         return first_opaque(self._floors, start, end, self._scene.eye_height * HEIGHT_STEPS, self._is_open)
 
     def _is_open(self, tile: int, level: float) -> bool:
+        """Whether an area marks a tile as see-through at a level, such as a railing. The last area counts."""
         elevation, is_open = self._to_elevation(level), False
         for area in self.area_index.at(*self._center_of(tile)):
             if "opaque" in area.properties and area.elevations[0] <= elevation < area.elevations[1]:

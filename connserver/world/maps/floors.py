@@ -89,24 +89,39 @@ class Floors:
 
     def nearest(self, tile: int, level: float, ceiling: float = inf) -> int:
         """Return the node of a tile that is nearest to a level, and the lower one in a tie."""
-        nearest, shortest = NONE, inf
-        for node in range(tile, self.count * self.area, self.area) if tile != NONE else ():
-            if not 0 < (ground := self.level[node]) <= ceiling or abs(ground - level) >= shortest:
+        if tile == NONE:
+            return NONE
+        nearest = NONE
+        shortest = inf
+        for node in range(tile, self.count * self.area, self.area):  # from the lowest floor up
+            ground = self.level[node]
+            if not 0 < ground <= ceiling:
                 break
-            nearest, shortest = node, abs(ground - level)
+            distance = abs(ground - level)
+            if distance >= shortest:
+                break
+            nearest = node
+            shortest = distance
         return nearest
 
     def locate(self, x: float, y: float, level: float | None) -> int:
         """Return the node that a point at a level refers to. Without a level, that is the lowest."""
-        node = self.nearest(tile := self.tile_at(x, y), level or 0)
-        if level is None or node == NONE or abs((ground := self.level[node]) - level) <= MIN_HEADROOM / 2:
+        tile = self.tile_at(x, y)
+        node = self.nearest(tile, level or 0)
+        if level is None or node == NONE:
             return node
+        ground = self.level[node]
+        if abs(ground - level) <= MIN_HEADROOM / 2:
+            return node
+        # The ground is far from the point. Just beside a balcony, for example, the point is in the air and
+        # must not refer to the street below. So look for a floor nearby that fits the level better.
         (row, column), reach = divmod(tile, self.width), EDGE_REACH * self.resolution
         rows, columns = (slice(max(at - reach, 0), at + reach + 1) for at in (row, column))
         around = self.levels[:, rows, columns].astype(np.int32)
         from_level, from_ground = (np.where(around, abs(around - each), inf) for each in (level, ground))
         is_other_floor = from_level.argmin(axis=0) != from_ground.argmin(axis=0)  # and not just a slope
-        return NONE if (is_other_floor & (from_level.min(axis=0) < abs(ground - level))).any() else node
+        fits_better = from_level.min(axis=0) < abs(ground - level)
+        return NONE if (is_other_floor & fits_better).any() else node
 
     def spread(self, level: float, columns: range, rows: range) -> dict[int, int]:
         """Map the tiles of a rectangle to their nodes on one floor: those at a level, and their slopes."""
@@ -118,7 +133,7 @@ class Floors:
             if node != NONE and abs(self.level[node] - level) <= MIN_HEADROOM / 2
         }
         pending = list(nodes.values())
-        for node in pending:
+        for node in pending:  # a breadth-first search, which extends this list
             for side in range(4):
                 other = self.linked(node, side)
                 if other != NONE and (tile := other % self.area) in tiles and tile not in nodes:
@@ -136,7 +151,7 @@ class Floors:
 
     def _flags_of(self, node: int) -> int:
         assert self.flags is not None
-        return self.flags[node % self.area] >> node // self.area * FLOOR_BITS
+        return self.flags[node % self.area] >> (node // self.area * FLOOR_BITS)
 
     def solid_in(self, rows: slice, columns: slice) -> NDArray[np.bool_]:
         """Return where a rectangle has no free node, by floor, row and column."""
@@ -144,7 +159,7 @@ class Floors:
         if self.flags is not None:
             flags = np.frombuffer(self.flags, np.uint8).reshape(self.height, self.width)[rows, columns]
             for number in range(self.count):
-                solid[number] |= flags & SOLID << number * FLOOR_BITS != 0
+                solid[number] |= (flags & (SOLID << (number * FLOOR_BITS))) != 0
         return solid
 
     def linked(self, node: int, side: int) -> int:
@@ -165,23 +180,33 @@ class Floors:
 
         As in `Grid.obstacle`, it must keep `margin` from the other tiles in the rectangle of its ends.
         """
-        dx, dy, step = x1 - x0, y1 - y0, self.step
+        dx, dy = x1 - x0, y1 - y0
+        step = self.step
         reach = margin * (abs(dx) + abs(dy))
         column, row = floor(x0), floor(y0)
         (left, right), (top, bottom) = sorted((column, floor(x1))), sorted((row, floor(y1)))
         for fraction, side in crossings(x0, y0, x1, y1):
             if (ahead := step(node, side)) == NONE:
                 return NONE, self._beside(node, side)
-            if side & 1:
-                offset, near, row = x0 + dx * fraction - column, reach / abs(dy), row + 2 - side
+            # `offset` is where the line crosses the tile's border, from 0 to 1. Within `near` of either end,
+            # it passes a corner, and the two other tiles at that corner must be free too.
+            if side & 1:  # DOWN or UP
+                offset = x0 + dx * fraction - column
+                near = reach / abs(dy)
+                row += 1 if side == DOWN else -1
                 corners = _X_SIDES[offset <= near and column > left][offset >= 1.0 - near and column < right]
             else:
-                offset, near, column = y0 + dy * fraction - row, reach / abs(dx), column + 1 - side
+                offset = y0 + dy * fraction - row
+                near = reach / abs(dx)
+                column += 1 if side == RIGHT else -1
                 corners = _Y_SIDES[offset <= near and row > top][offset >= 1.0 - near and row < bottom]
             for corner in corners:
-                if (beside := step(node, corner)) == NONE:
+                beside = step(node, corner)
+                if beside == NONE:
                     return NONE, self._beside(node, corner)
-                if not step(beside, side) == self.linked(ahead, corner) != NONE:
+                # Both ways around the corner must lead to the same floor.
+                diagonal = step(beside, side)
+                if diagonal == NONE or diagonal != self.linked(ahead, corner):
                     return NONE, self._beside(ahead, corner)
             node = ahead
         return node, None
@@ -227,7 +252,9 @@ def number_floors(tiles: Integers) -> Integers:
 
 def find_nearest(tiles: Integers, levels: Integers, in_tiles: Integers, near: Integers) -> Integers:
     """Like `Floors.nearest`, for sorted nodes and many tiles at once. Returns their indexes, or NONE."""
-    keys, wanted = tiles.astype(np.int64) << 32 | levels, (in_tiles.astype(np.int64) << 32) + near
+    # With the tile in the upper half of a key and the level in the lower, one binary search finds both.
+    keys = (tiles.astype(np.int64) << 32) | levels
+    wanted = (in_tiles.astype(np.int64) << 32) + near
     above = np.searchsorted(keys, wanted).clip(max=len(keys) - 1)
     below = (above - 1).clip(min=0)
     nearest = np.where(abs(keys[below] - wanted) <= abs(keys[above] - wanted), below, above)

@@ -60,6 +60,7 @@ class Grid:
             index = cells.find(b"\1", start, start + count)
             return None if index < 0 else (index % width, top)
         slope = (x1 - x0) / (y1 - y0)
+        # Row by row: the line covers the columns within `reach` of where it crosses the row's middle.
         reach = abs(slope) * (0.5 + margin) + margin
         while start <= last_start:
             if 1 in (tiles := cells[start : start + count]):
@@ -91,7 +92,8 @@ class Grid:
             if free_y - y >= shortest:
                 break
             to_the_left = cells.rfind(b"\0", start + left, start + column + 1)
-            for index in (to_the_left, cells.find(b"\0", start + column, start + right)):
+            to_the_right = cells.find(b"\0", start + column, start + right)
+            for index in (to_the_left, to_the_right):
                 if index >= 0:
                     free_x = clamp_into(x, index - start)
                     if (distance := hypot(free_x - x, free_y - y)) < shortest:
@@ -119,7 +121,8 @@ class Grid:
             while frontier:
                 i, j = frontier.pop()
                 if rows.is_free(i, j):
-                    if (size := size + 1) > POCKET_TILES:
+                    size += 1
+                    if size > POCKET_TILES:
                         return point[0], point[1] + top
                     cells[j * self.width + i] = 1
                     frontier += (i - 1, j), (i + 1, j), (i, j - 1), (i, j + 1)
@@ -129,7 +132,11 @@ class Grid:
 def clamp_into(coordinate: float, tile: int) -> float:
     """Return the nearest coordinate that is well inside a column or row."""
     low, high = tile + WALL_DISTANCE, tile + 1 - WALL_DISTANCE
-    return low if coordinate < low else high if coordinate > high else coordinate
+    if coordinate < low:
+        return low
+    if coordinate > high:
+        return high
+    return coordinate
 
 
 def check_search_distance(max_distance: float) -> None:

@@ -16,7 +16,8 @@ def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> 
         refuse_direction(dx, dy)
     if not grid.is_free(x, y):
         return [x, y]
-    px, py, budget = to_hundredths(x), to_hundredths(y), floor(distance * 100_000 + 0.5)
+    px, py = to_hundredths(x), to_hundredths(y)
+    budget = floor(distance * 100_000 + 0.5)  # in thousandths of those hundredths
     if (end := _end_in_the_open(grid, px, py, dx, dy, budget)) is not None:
         return [px / 100, py / 100] if end == (px, py) else [px / 100, py / 100, end[0] / 100, end[1] / 100]
     cells, width, height = grid.cells, grid.width, grid.height
@@ -29,10 +30,13 @@ def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> 
 
 def _end_in_the_open(grid: Grid, x: int, y: int, dx: int, dy: int, budget: int) -> Pair | None:
     """Return where a slide would end if no solid tile is near. This only saves time, so clients omit it."""
-    if not (longer := max(abs(dx), abs(dy))) or budget < 0:
+    longer = max(abs(dx), abs(dy))
+    if not longer or budget < 0:
         return x, y
+    # The number of steps, each of a hundredth of a tile along the longer axis.
     count = budget // ceil(1000 * sqrt(dx * dx + dy * dy) / longer)
     end_x, end_y = x + int(count * dx / longer), y + int(count * dy / longer)
+    # The rectangle of tiles that it passes, and one more in its direction.
     left, right = (x // 100, end_x // 100 + (dx > 0)) if dx >= 0 else (end_x // 100 - 1, x // 100)
     top, bottom = (y // 100, end_y // 100 + (dy > 0)) if dy >= 0 else (end_y // 100 - 1, y // 100)
     find, width = grid.cells.find, grid.width

@@ -96,7 +96,9 @@ class Splitter:
             raise ValueError("group 0 keeps the list of groups")
         stored = self._objects.read(object_id(0, NEXT_LOCAL), NEXT)
         known = tuple(stored["firsts"]) if stored is not None else groups.firsts[:-1]
-        if groups.firsts not in (known, (*known, groups.firsts[-1])):
+        is_repeated = groups.firsts == known
+        follows_last_split = groups.firsts[:-1] == known
+        if not is_repeated and not follows_last_split:
             at = known[-1]
             raise ValueError(
                 f"another split, at partition {at}, is not finished; run this command again when "

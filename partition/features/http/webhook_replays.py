@@ -43,14 +43,20 @@ class WebhookReplays:
         slot = entry.slot(oid)
         route = self._route_of(entry, webhook)
         lacks_object = route.run.signature.me is not None and not entry.target
-        if lacks_object or slot != slot_of_webhook(webhook.scope, entry.target, entry.reference):
+        # `Webhooks.rejected` stores an entry under another scope.
+        was_rejected = slot != slot_of_webhook(webhook.scope, entry.target, entry.reference)
+        if lacks_object or was_rejected:
             self._readdress(oid, entry, webhook, route)
             return
         if self._answers.is_answered(slot):  # before the upgrade to the ledger
             core.ledger.succeed(oid, entry)
             return
         request = PendingRequest(*slot, NO_GATEWAY, HTTP, None, IN_LEDGER_S)
-        if self._answers.join_pending(slot, NO_GATEWAY) or self._steps.resume(request):
+        is_in_progress = self._answers.join_pending(slot, NO_GATEWAY)
+        if is_in_progress:
+            return
+        has_resumed = self._steps.resume(request)
+        if has_resumed:
             return
         target = entry.target if route.run.signature.me is not None else None
         invocation = handler_run(route, target, entry.name, slot, caller_of_entry(slot))
@@ -87,7 +93,9 @@ class WebhookReplays:
         """Find the route by its path, or else by the scope that it has kept when it was moved."""
         routes = self._core.plugins.http_routes
         for route in (routes.get((webhook.method, entry.source)), *routes.values()):
-            if route and route.run.payment and not route.runs_on_user and route.key_scope == webhook.scope:
+            if route is None or route.runs_on_user:
+                continue
+            if route.run.payment and route.key_scope == webhook.scope:
                 return route
         raise ClientError(
             "unknown_method", f"no route with a `key` has the scope {webhook.scope}; add it, and retry"

@@ -134,11 +134,13 @@ class Webhooks:
         self._ledger.place(slot, failed(self._new_entry(slot, arrival), Refusal.of(error) or NOT_RUN))
 
     def _entry_of(self, request: PendingRequest, *, is_accepted: bool = False) -> tuple[int, Entry | None]:
+        """Return a request's id in the ledger and its entry, which may have yet to be stored."""
         if request.kept_s != IN_LEDGER_S:
             return 0, None
         slot = slot_of_request(request)
         oid, stored = self._ledger.find(slot)
-        if (arrival := self._arrivals.get(slot)) is None:
+        arrival = self._arrivals.get(slot)
+        if arrival is None:  # a replay, or the former primary has received it
             return oid, stored
         if stored is None:
             return oid, self._new_entry(slot, arrival)

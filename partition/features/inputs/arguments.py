@@ -87,6 +87,9 @@ def _scalar_type(word: Type) -> Any:
     lowest, highest = (word.bounds.min, word.bounds.max) if word.bounds else (None, None)
     lowest = -LARGEST_INTEGER if lowest is None else max(lowest, -LARGEST_INTEGER)
     highest = LARGEST_INTEGER if highest is None else min(highest, LARGEST_INTEGER)
-    if lowest > highest or (number is int and not (type(lowest) is int and type(highest) is int)):
+    if lowest > highest:
+        return None
+    has_integer_bounds = type(lowest) is int and type(highest) is int
+    if number is int and not has_integer_bounds:
         return None
     return Annotated[number, Meta(ge=lowest, le=highest)]  # the range also excludes NaN

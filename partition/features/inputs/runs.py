@@ -51,10 +51,10 @@ class InputRuns:
 
     def add(self, room: Room, viewer: Viewer, step: Step | None, number: int = 0) -> bool:
         """Queue an input, or without `step` only its acknowledgement. Returns whether handlers have run."""
-        if (room.jitter_buffers or (step is not None and step.method.step_hz)) and self._buffer(
-            room, viewer, step, number
-        ):
-            return False
+        if room.jitter_buffers or (step is not None and step.method.step_hz):
+            is_buffered = self._buffer(room, viewer, step, number)
+            if is_buffered:
+                return False
         queue, runs_now = room.inputs, False
         if queue is None:
             queue = room.inputs = InputQueue(self._turn.now, room.departures)
@@ -161,6 +161,11 @@ class InputRuns:
         return ticked
 
     def _run_steps(self, room: Room, queue: InputQueue, tick: Step | None) -> bool:
+        """Run a queue in as few transactions as possible, and return whether `tick` has run.
+
+        Each attempt covers the steps from the index `first` to before `end`, and may stop earlier. Steps
+        before the index `alone_until` get a transaction each.
+        """
         dispatcher, steps, departures = self._dispatcher, queue.steps, queue.departures
         if tick is not None:
             steps.append(tick)
@@ -171,10 +176,12 @@ class InputRuns:
         while True:
             if must_filter or departures != room.departures:
                 steps, departures = self._still_to_run(room, steps[first:], tick, until), room.departures
-                first, end, alone_until = 0, len(steps), max(alone_until - first, 0)
+                alone_until = max(alone_until - first, 0)
+                first, end = 0, len(steps)
             if first == len(steps) or steps[first] is tick:
                 return False
-            batch = Batch(steps, first, first + 1 if first < alone_until else end, until, expensive_s, first)
+            batch_end = first + 1 if first < alone_until else end
+            batch = Batch(steps, first, batch_end, until, expensive_s, first)
             step = steps[first]
             outcome = self._outcomes.executor.execute_now(
                 Invocation(policies.ROOM_INPUT, step.method, room.object, step.caller, batch=batch)
@@ -193,8 +200,9 @@ class InputRuns:
                 if batch.is_reported:
                     del steps[last]
             else:
-                alone_until = last + 1
-            must_filter = budgets is not None and self._charge(budgets, step, batch.last_s, began)
+                alone_until = last + 1  # no step has raised, so it is unknown which one is at fault
+            if budgets is not None:
+                must_filter = self._charge(budgets, step, batch.last_s, began)
 
     def _charge(self, budgets: InputBudgets, step: Step, seconds: float, began: float) -> bool:
         """Count the last step of a transaction, and return whether further inputs may have to be dropped."""

@@ -56,8 +56,9 @@ class Expiry:
         """End idle rooms and expired sessions. If some remain, the next tick continues."""
         if self._turn.now - self._at < EXPIRY_S:
             return
-        all_rooms = self._members.delete_unused(guard)
-        if self._terminator.expire(guard, self._router, has_time_left) and all_rooms:
+        rooms_are_done = self._members.delete_unused(guard)
+        sessions_are_done = self._terminator.expire(guard, self._router, has_time_left)
+        if rooms_are_done and sessions_are_done:
             self._at = self._turn.now
 
     def next_due(self) -> float:
@@ -83,13 +84,16 @@ class DelayedWrites:
         """Start a pass if it is time, or continue one."""
         turn = self._turn
         if not self._is_writing:
-            if turn.now < self._due - (SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S):
+            early_s = SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S
+            if turn.now < self._due - early_s:
                 return
             self._started_at, self._has_views_left = turn.now, True
             self._transients.report_resets()
             self._partitions.extend(self._transients.unsaved)
         if self._has_views_left:
-            self._has_views_left = not self._rooms.write_views(self._sessions.write_views(OBJECTS_PER_TICK))
+            unused = self._sessions.write_views(OBJECTS_PER_TICK)
+            unused = self._rooms.write_views(unused)
+            self._has_views_left = not unused
         saved, turn.is_due = 0, True
         while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time_left()):
             saved += self._transients.save(self._partitions.popleft(), retry=True)
@@ -97,9 +101,8 @@ class DelayedWrites:
         duration = turn.now - self._started_at
         self._due = self._started_at + max(WRITE_INTERVAL_S - duration, MIN_INTERVAL_S)
         if self._has_views_left and not self._partitions and turn.now >= self._due:
-            self._is_writing = (
-                False  # Views that change faster than they are written must not hold up the transient fields.
-            )
+            # Views that change faster than they are written must not hold up the transient fields.
+            self._is_writing = False
 
     def write_all(self) -> None:
         """Write everything now, before the group is handed over."""

@@ -121,15 +121,18 @@ class PeriodicTasks:
         method, oid = every.method, target.oid
         room = None
         if oid is not None:
-            room = self._rooms.of_object(oid) if method.room else None
-            if (method.room and (room is None or not room.users)) or oid not in self._dispatcher.store:
+            if method.room:
+                room = self._rooms.of_object(oid)
+                if room is None or not room.users:
+                    return
+            if oid not in self._dispatcher.store:
                 return
         if room is None and self._has_only_ended_rooms(every, target):
             return
         name, now = method.name, self._turn.now
         if target.key:
             dt = now - target.ran_at
-        else:
+        else:  # its first run on this target
             dt = min(dt, every.period_s)
             where = () if oid is None else (format_oid(oid),)
             target.key = key_of("every", name, *where, method.plugin, method.version)
@@ -148,7 +151,7 @@ class PeriodicTasks:
                 tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.enter, key))
             guard.enter(0)  # a crash in an input must not put the room's tick in quarantine
             has_run = self._inputs.run(room, tick)
-            may_run = may_run and bool(room.users)
+            may_run = may_run and bool(room.users)  # an input may have closed the room
         if may_run and not has_run:
             guard.enter(key)
             self._run_alone(every, target, dt, guard)

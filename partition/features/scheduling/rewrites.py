@@ -83,7 +83,8 @@ class Rewrites:
         if not self._kinds:
             return
         now = self._core.turn.now
-        if self._pass is None and not self._checked_at <= now < self._checked_at + CHECK_INTERVAL_S:
+        has_just_checked = self._checked_at <= now < self._checked_at + CHECK_INTERVAL_S
+        if self._pass is None and not has_just_checked:
             self._checked_at = now
             self._start_pass()
         if not self._awaits_archive():
@@ -109,7 +110,9 @@ class Rewrites:
                     yield kind, oid
 
     def _continue_pass(self, has_time_left: Callable[[], bool]) -> None:
-        for kind, oid in self._pass or ():
+        if self._pass is None:
+            return
+        for kind, oid in self._pass:
             self._core.turn.end_if_large()
             self._store.pack_excess()
             self._rewrite(kind, oid)

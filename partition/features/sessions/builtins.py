@@ -195,14 +195,18 @@ def room_join(
         if services.core.dispatcher.level < FeatureLevel.RESTORES:
             raise not_allowed()  # release 0.7.0 would open a plain room
     world = services.core.plugins.worlds.get(room)
-    if world is None and "chunks" in fields and services.core.plugins.room_kind(room) is PLAIN:
-        worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
-        raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
-    if world is None and not _is_open(services, room) and room not in session.rooms:
-        why = UNDECLARED if services.core.plugins.room_kind(room) is PLAIN else ""
-        raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
-    if services.core.plugins.room_kind(room) is PLAIN:
-        _refuse_unknown(fields, *(["claim", "chunks", "floors"] if world is not None else []))
+    is_plain = services.core.plugins.room_kind(room) is PLAIN
+    if world is None:
+        if is_plain and "chunks" in fields:  # libraries send this only to join a world
+            worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
+            raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
+        may_enter = _is_open(services, room) or room in session.rooms
+        if not may_enter:
+            why = UNDECLARED if is_plain else ""
+            raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
+    if is_plain:  # any other room passes further fields to its `on_join`
+        world_fields = ("claim", "chunks", "floors") if world is not None else ()
+        _refuse_unknown(fields, *world_fields)
     history = _integer(fields, "history", 0, ROOM_HISTORY)
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")

@@ -208,7 +208,9 @@ class Memberships:
         self, session: Session | None, search: PendingSearch | None, joined: Joined
     ) -> None:
         """Leave the room that a search has found, because the session has ended or left meanwhile."""
-        has_other_join = session is not None and self._sessions.is_in(session, joined.room, joined.number)
+        has_other_join = False
+        if session is not None:
+            has_other_join = self._sessions.merge_join(session, joined.room, joined.number)
         if not has_other_join:
             # The client has received the room's state, so it must be told that it is out again.
             leave = Leave(joined.room, joined.session, joined.number, removed=True)

@@ -314,14 +314,17 @@ class SessionRegistry:
         """
         binding = request[:2]
         session = self._by_oid.get(oid)
-        index = session.token_index(digest) if session is not None else -1
-        if session is None or index < 0:
+        if session is None:
+            return None
+        index = session.token_index(digest)
+        if index < 0:
             return None
         former = session.binding
         # An abandoned resume may arrive after the client's next one. Tokens issued after the one used here
         # therefore stay valid until one of them is used.
         later = [token for token in session.tokens[index + 1 :] if token != following]
-        session.tokens = [digest, *later[2 - MAX_RESUME_TOKENS :], following]
+        max_later = MAX_RESUME_TOKENS - 2
+        session.tokens = [digest, *later[-max_later:], following]
         session.resumed_by = request
         self._bind(session, binding)
         return session, former if former != binding else None
@@ -395,8 +398,8 @@ class SessionRegistry:
         self._write(session)
         return session.joins
 
-    def is_in(self, session: Session, room: str, number: int) -> bool:
-        """Whether the session is in a room. If so, raise its join number there to at least `number`."""
+    def merge_join(self, session: Session, room: str, number: int) -> bool:
+        """If the session is in a room, raise its join number there to `number`, and return True."""
         if room not in session.rooms:
             return False
         session.rooms[room] = max(number, session.rooms[room])
@@ -409,9 +412,10 @@ class SessionRegistry:
         session.hears.pop(room, None)
         for other in self.of_user(session.user):
             searches = [pending for pending in other.searches.values() if room.startswith(f"{pending.kind}:")]
-            for search in searches if other is session else ():
-                search.left = [*search.left, room]
+            # A search that was asked for before this leave must not put the session back into the room.
             for search in searches:
+                if other is session:
+                    search.left = [*search.left, room]
                 search.behind = [
                     msgspec.structs.replace(pending, left=[*pending.left, room])
                     if pending.session == session.oid

@@ -47,7 +47,8 @@ class CompactForm:
         items = [time_ms & _TIME_MASK, self._map(change["set"]) if "set" in change else {}]
         if "gone" in change:
             items.append([[self._number(name) for name in path] for path in change["gone"]])
-        return (_pack_float64 if self._needs_float64 else _pack_float32)(items), pack_record(used)
+        pack_items = _pack_float64 if self._needs_float64 else _pack_float32
+        return pack_items(items), pack_record(used)
 
     def trim(self, state: Message) -> None:
         """Start over if most numbers are those of entries that have left the room's `state`."""

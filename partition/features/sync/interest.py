@@ -115,17 +115,22 @@ class InterestTracker(Generic[K]):
         viewer = self._viewers.get(session)
         if viewer is None and view is None:
             return
-        if viewer is not None and view and viewer.view and view[2] == viewer.view[2] and not fresh:
-            if view != viewer.view:
-                viewer.view, viewer.moved = view, True
+        former = viewer.view if viewer is not None else None
+        has_same_radius = view and former and view[2] == former[2]
+        if viewer is not None and has_same_radius and not fresh:  # fast path: at most its center moves
+            if view != former:
+                viewer.view = view
+                viewer.moved = True
                 self._due.add(session)
                 self._outdated_centers.add(session)
             return
-        self._move_center(session, viewer.view if viewer is not None else None, view)
-        if view is None and (viewer is None or fresh or viewer.had is None):
+        self._move_center(session, former, view)
+        had = viewer.had if viewer is not None else None
+        if view is None and (fresh or had is None):  # the next tick has no missing entries to send it
             self._remove(session)
             return
-        had = set[K]() if fresh else viewer.had if viewer is not None else None
+        if fresh:
+            had = set()
         self._viewers[session] = _ViewerState(view, had)
         self._due.add(session)
 
@@ -169,7 +174,8 @@ class InterestTracker(Generic[K]):
         if viewer is None or viewer.view is None:
             self._remove(session)
             return None
-        self.set_known(session, inside := self.grid.within(viewer.view))
+        inside = self.grid.within(viewer.view)
+        self.set_known(session, inside)
         return set(inside)
 
     def visible_keys(self, session: int) -> set[K]:
@@ -191,7 +197,9 @@ class InterestTracker(Generic[K]):
             if len(centers) > 2 * len(self._centers.get(self.grid.size, ())):
                 self.grid.resize(size)  # re-indexing is costly, so it takes a clear majority
         self._recent, self._recent_grid, position_of = [], None, self.grid.position_of
-        for key in self._touched if self._viewers else ():
+        if not self._viewers:
+            return
+        for key in self._touched:
             if (point := position_of(key)) is not None:
                 self._recent.append((key, point))
                 self._changed_positions.append(point)

@@ -137,7 +137,9 @@ class FieldHistory:
         """
         update = _Update(self._cadence.begin(start, time, step), time, {}, set())
         newest, has_new_values, longest = self._newest, False, 0.0
-        for key in newest.keys() | dict.keys(entries) if keys is None else keys:
+        if keys is None:
+            keys = newest.keys() | dict.keys(entries)
+        for key in keys:
             old, new = newest.get(key, _ABSENT), dict.get(entries, key, _ABSENT)
             if old == new:
                 continue
@@ -152,7 +154,10 @@ class FieldHistory:
             if old is not _ABSENT:
                 has_new_values = True
                 distance = _travel(old, new, _DEFAULTS)
-                if distance and not self._is_teleport(key, distance, update) and distance > longest:
+                if not distance:
+                    continue
+                is_teleport = self._note_move(key, distance, update)
+                if not is_teleport and distance > longest:
                     longest = distance
         if longest:
             self._field_speed = max(longest, self._field_speed + FORGET * (longest - self._field_speed))
@@ -169,15 +174,17 @@ class FieldHistory:
                 if name not in self._continuous and _has_fraction(value):
                     self._continuous.add(name)
 
-    def _is_teleport(self, key: Any, distance: float, update: _Update) -> bool:
-        """A move far beyond the entry's full speed is a teleport, unless it directly follows a similar one.
+    def _note_move(self, key: Any, distance: float, update: _Update) -> bool:
+        """Record an entry's move, and return whether it is a teleport.
 
+        A move far beyond the entry's full speed is a teleport, unless it directly follows a similar one.
         An entry that has not moved yet is taken to be as fast as the others. Learns from all other moves.
         """
         usual, (previous, jumped_at) = self._full_speed.get(key, 0.0), self._jumps.pop(key, (0.0, 0.0))
         if distance > FAR * (usual or self._field_speed):
             follows = update.time - jumped_at < TIMELY_STEPS * (update.time - update.start)
-            if not (follows and previous / FAR <= distance <= FAR * previous):
+            is_similar = previous / FAR <= distance <= FAR * previous
+            if not (follows and is_similar):
                 update.teleports.add(key)
                 self._jumps[key] = distance, update.time
                 return True
@@ -200,9 +207,15 @@ class FieldHistory:
                     continue
                 if old is _ABSENT:
                     del entries[key]
-                elif time <= update.start or (
-                    key in update.teleports if snap is None else _travel(old, entries[key], smoothing) > snap
-                ):
+                    continue
+                if time <= update.start:  # the player has seen nothing of this update
+                    entries[key] = old
+                    continue
+                if snap is None:
+                    is_teleport = key in update.teleports
+                else:
+                    is_teleport = _travel(old, entries[key], smoothing) > snap
+                if is_teleport:  # clients do not interpolate it
                     entries[key] = old
                 else:
                     part = (time - update.start) / (update.time - update.start)
@@ -310,7 +323,7 @@ def _distance(old: Any, new: Any, angles: Mapping[str, float]) -> float:
 def _between(old: Any, new: Any, part: float, turn: float, angles: Mapping[str, float]) -> Any:
     """Interpolate by the fraction `part`. `turn` is a full turn if the value is an angle, and otherwise 0."""
     if type(old) in _NUMBERS and type(new) in _NUMBERS:
-        if turn:
+        if turn:  # the shorter way around
             return (old + ((new - old + turn / 2) % turn - turn / 2) * part) % turn
         return old if old == new else old + (new - old) * part
     if isinstance(old, dict) and isinstance(new, dict):

@@ -134,7 +134,8 @@ class Updates:
                 break
         is_for_all = len(changes) == 1 and changes[0][0] is room.connections()
         name, time_ms, compact, names = room.name, round(time * 1000), b"", b""
-        for connections, change, own in [(*changes[0], acks)] if is_for_all else _with_acks(changes, acks):
+        deliveries = [(*changes[0], acks)] if is_for_all else _with_acks(changes, acks)
+        for connections, change, own in deliveries:
             if not connections:
                 continue
             plain = plain_update(name, time_ms / 1000, change)

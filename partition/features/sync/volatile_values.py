@@ -207,14 +207,16 @@ class VolatileValues:
         deliveries: list[Delivery] = []
         equal: dict[tuple[bool, bytes], tuple[list[int], list[bytes]]] = {}
         concerns_all = complete or tick.common or tick.newly_placed
-        for session in self._interest.sessions() if concerns_all else self._interest.due():
+        affected = self._interest.sessions() if concerns_all else self._interest.due()
+        for session in affected:
             if session not in self._interest:  # it sees everything again
                 missing = self._interest.take_delta(session).entered - self._changes.keys()
                 deliveries.append(([session], self._messages(self._pack(missing), now, complete=False)))
                 continue
             everything, own = self._changes_for(session, tick)
             if own or tick.common or complete or everything:
-                equal.setdefault((everything, b"".join(own)), ([], own))[0].append(session)
+                recipients, _ = equal.setdefault((everything, b"".join(own)), ([], own))
+                recipients.append(session)
         if for_all or complete:
             deliveries.append((None, self._messages(for_all, now, complete=complete)))
         for (everything, _), (sessions, own) in equal.items():

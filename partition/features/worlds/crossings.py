@@ -32,12 +32,10 @@ class Crossing(Struct, gc=False):
 
 def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> list[Crossing]:
     """Return the crossings of an entity that is in the `current` areas at the time `since`."""
-    if (
-        not tiles.area_index.bordering(*route.bounds())
-        and not (tiles.contents.floors and tiles.area_index.at(*route.origin))  # it can climb out of those
-        and area_ids(tiles, *route.destination) == current
-    ):
-        return []
+    if not tiles.area_index.bordering(*route.bounds()):  # fast path: most routes are far from all borders
+        may_climb_out = tiles.contents.floors and tiles.area_index.at(*route.origin)
+        if not may_climb_out and area_ids(tiles, *route.destination) == current:
+            return []
     crossings: list[Crossing] = []
     before = current
     for begin, time in _pieces(tiles, route, since):

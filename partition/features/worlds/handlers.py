@@ -131,10 +131,7 @@ class TickHandlers:
             later = Deferred(body, self._dispatcher, hooks["earlier areas"], caller, crossed, may_fail=False)
             is_deferred = self._run_route_hook(zone, invocation, later, in_request)
             if is_deferred:
-                if area in after:
-                    inside = [*inside, area]
-                else:
-                    inside = [each for each in inside if each is not area]
+                inside = [*inside, area] if area in after else [each for each in inside if each is not area]
                 self._store.set_transient(body, "area_ids", keys.pack(inside))
                 self._outcomes.save_transients(body)  # or it would cross again after a failover
                 continue

@@ -4,6 +4,9 @@ A zone is addressed like a room, by the hash of its name. The zones of a map are
 bisection, and the k-th of Z zones gets a name whose hash falls into the k-th of Z equal ranges of partitions.
 `group split` halves a range of partitions, and therefore divides the map into compact halves.
 
+A zone of a map is named `WORLD:MAP:COLUMN,ROW.SUFFIX`, where the suffix is the first number that gives such a
+hash. An instance is one zone, named `WORLD:MAP/INSTANCE`. A *place* is `MAP` or `MAP/INSTANCE`.
+
 Zone names are stored with entities, so the order and the names must never change.
 """
 
@@ -12,6 +15,7 @@ from __future__ import annotations
 from functools import lru_cache
 from itertools import count
 from math import inf
+from operator import itemgetter
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -121,7 +125,8 @@ def zones_of_group(world: WorldDeclaration, map_name: str, groups: Groups, group
             owned.append(square)
         elif first <= partitions[-1] and partitions[0] <= last:
             region = _region(world.name, map_name, world.zone_size, columns, rows, *square)
-            owned += [square] if groups.of(region.address) == group else []
+            if groups.of(region.address) == group:
+                owned.append(square)
     return owned
 
 
@@ -145,7 +150,9 @@ def _region(world: str, map_name: str, size: int, columns: int, rows: int, colum
 
 def _partitions(columns: int, rows: int, square: Square) -> range:
     zones, rank = columns * rows, _ranks(columns, rows)[square]
-    return range(-(-rank * PARTITIONS // zones), -(-(rank + 1) * PARTITIONS // zones))
+    first = (rank * PARTITIONS + zones - 1) // zones  # both are rounded up
+    end = ((rank + 1) * PARTITIONS + zones - 1) // zones
+    return range(first, end)
 
 
 @lru_cache(maxsize=64)
@@ -159,8 +166,7 @@ def _bisected(squares: list[Square]) -> list[Square]:
     if len(squares) == 1:
         return squares
     width, height = (max(axis) - min(axis) for axis in zip(*squares, strict=True))
-    ordered, half = (
-        sorted(squares, key=None if width >= height else lambda square: square[::-1]),
-        len(squares) // 2,
-    )
+    order = itemgetter(0, 1) if width >= height else itemgetter(1, 0)
+    ordered = sorted(squares, key=order)
+    half = len(squares) // 2
     return _bisected(ordered[:half]) + _bisected(ordered[half:])

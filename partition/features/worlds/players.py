@@ -205,11 +205,9 @@ class Players:
         if room not in self._dispatcher.plugins.worlds:
             return REMOVED
         claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
-        if claim is None:  # release 0.4.0 stored none
-            is_replaced = self._has_other_member(session, room)
-        else:
-            is_replaced = claim.session != session.oid
-        if is_replaced:
+        if claim is not None and claim.session != session.oid:
+            return REPLACED
+        if claim is None and self._has_other_member(session, room):  # release 0.4.0 stored no claims
             return REPLACED
         if self._is_outdated(session, room):
             return OUTDATED

@@ -191,14 +191,13 @@ class Zone:
         `changed` has the visible fields that may have changed.
         """
         attributes = entity.__dict__
-        entry = self.entries.get(key := attributes["entity_id"])
-        # A live object that was loaded again has a new `Ref`, and any of its fields may differ.
-        if (
-            entry is None
-            or entry.ref is not key
-            or not entry.body
-            or attributes["place"] != self.region.place
-        ):
+        key = attributes["entity_id"]
+        entry = self.entries.get(key)
+        if entry is None or not entry.body:
+            return None
+        if entry.ref is not key:
+            return None  # a live object that was loaded again has a new `Ref`, and any field may differ
+        if attributes["place"] != self.region.place:
             return None
         route = entry.route
         if attributes["route"] != route.data or entry.check_at <= now:

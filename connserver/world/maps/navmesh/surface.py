@@ -113,11 +113,14 @@ def label_components(count: int, first: Indexes, second: Indexes) -> Indexes:
     """Return the lowest node that each node of a graph is connected to."""
     labels = np.arange(count, dtype=np.int32)
     nodes = np.concatenate((first, second))
-    while ((ones := labels[first]) != (others := labels[second])).any():
+    # Union-find over all edges at once: hang the higher root under the lower, and then shorten the paths.
+    while True:
+        ones, others = labels[first], labels[second]
+        if (ones == others).all():
+            return labels
         np.minimum.at(labels, np.maximum(ones, others), np.minimum(ones, others))
         while ((parents := labels[labels[nodes]]) != labels[nodes]).any():
             labels[nodes] = parents
-    return labels
 
 
 def _touch(ones: Floats, others: Floats) -> Mask:

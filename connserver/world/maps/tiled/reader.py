@@ -133,13 +133,13 @@ def _doubt_layers(placed: Sequence[PlacedLayer], is_solid: dict[int, bool]) -> I
     def states(layer: Layer) -> set[bool | None]:
         return {is_solid.get(id(layer))}.union(*map(states, layer.layers)) - {None}
 
-    names = [
-        name
-        for layer in placed
-        if _suggests_collision(name := layer.source.name)
-        or (_suggests_walls(name) and not any(is_solid.values()))
-        if layer.solid is None and states(layer.source) == {False}
-    ]
+    has_solid_layer = any(is_solid.values())
+    names = []
+    for layer in placed:
+        name = layer.source.name
+        sounds_solid = _suggests_collision(name) or (_suggests_walls(name) and not has_solid_layer)
+        if sounds_solid and layer.solid is None and states(layer.source) == {False}:
+            names.append(name)
     if names:
         yield (
             f"nothing is solid in {', '.join(map(repr, names))}, although the name suggests it; in Tiled, "

@@ -80,5 +80,8 @@ def send(pipe: IO[bytes], message: JobMessage) -> None:
 def receive(pipe: IO[bytes]) -> Iterator[JobMessage]:
     """Yield messages until the other process has exited."""
     decoder = msgpack.Decoder(JobMessage)
-    while (size := int.from_bytes(pipe.read(LENGTH_BYTES))) and len(data := pipe.read(size)) == size:
+    while size := int.from_bytes(pipe.read(LENGTH_BYTES)):
+        data = pipe.read(size)
+        if len(data) != size:  # it has died in the middle of a message
+            return
         yield decoder.decode(data)

@@ -140,9 +140,11 @@ class Flights:
             yield zone
 
     def _fly(self, zone: Zone, flight: Flight, tiles: TileMap, unheard: list[Region]) -> None:
+        """Advance a projectile to the present. `unheard`: the neighbors whose ghosts have yet to arrive."""
         now, course, former_end = self._turn.world_time, flight.course, flight.end
         if not flight.ticks or zone.world.declared.editable:
             _find_wall(flight, tiles)
+        # An unloaded chunk only looks like a wall, and a target across the border may still be missing.
         is_unknown = flight.wall is not None and not tiles.is_known(*flight.wall)
         if unheard and not is_unknown:
             is_unknown = any(
@@ -164,7 +166,8 @@ class Flights:
         elif flight.wall is not None:
             x, y = flight.wall
             region = region_at(zone.world.declared, zone.region.place, x, y)
-            if region is not None and 0 < x < tiles.width and 0 < y < tiles.height and tiles.is_known(x, y):
+            is_on_map = 0 < x < tiles.width and 0 < y < tiles.height
+            if region is not None and is_on_map and tiles.is_known(x, y):
                 self._send(flight, region, "", flight.kind.on_hit_wall, {"zone": region.name, "x": x, "y": y})
 
     def _send(
@@ -189,13 +192,17 @@ def _find_wall(flight: Flight, tiles: TileMap) -> None:
     course = flight.course
     gap_s, (x, y) = ROUNDING / course.speed, course.origin
     if not flight.ticks and not tiles.floor_at(course.origin).line_of_sight(x, y, x, y):
+        # It starts inside something opaque, such as the tower that has shot it, which must not stop it.
         flight.in_open_from = course.exit_time(*flight.cover, course.start) + gap_s
     since = max(flight.checked_until, flight.in_open_from)
     found = wall_ahead(tiles, course, since) if since < course.end else None
     if found is None:
         flight.end, flight.wall = course.end, None
-    elif found[1] != flight.wall:
-        flight.end, flight.wall = since + found[0] * (course.end - since) - gap_s, found[1]
+        return
+    fraction, wall = found
+    if wall != flight.wall:
+        flight.end = since + fraction * (course.end - since) - gap_s
+        flight.wall = wall
 
 
 def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tuple[float, Entry | None]:
@@ -203,9 +210,11 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
     course, launch, radius = flight.course, flight.start.launch, flight.kind.declared.radius
     since, until = flight.checked_until, min(now, flight.end)
     wall = flight.wall if now >= flight.end else None
+    # The candidates are in a circle around the middle of the stretch that it has flown.
     middle, half_s = (since + until) / 2, abs(until - since) / 2
     center = course.position(middle)
-    reach = course.speed * half_s + (radius if wall is None else max(radius, 1.0)) + 1.5 * zone.world.overhang
+    margin = radius if wall is None else max(radius, 1.0)  # the wall itself may be an entity
+    reach = course.speed * half_s + margin + 1.5 * zone.world.overhang
     first_time, first = inf, None
     for entry in zone.entries_around(flight.kind.targets, center, reach, now - since):
         route = entry.route
@@ -226,9 +235,13 @@ def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point, ent
     if not is_level(point, target):
         return False
     found = wall_between(tiles, point, target)
-    if found is None or _is_in_wall(tiles, target, entry, found[1]):
+    if found is None:
         return True
-    return flight.in_open_from > -inf and _contains(flight.cover, found[1])
+    _, wall = found
+    if _is_in_wall(tiles, target, entry, wall):
+        return True
+    is_shot_from_cover = flight.in_open_from > -inf
+    return is_shot_from_cover and _contains(flight.cover, wall)
 
 
 def _is_in_wall(tiles: TileMap, point: Point, entry: Entry, wall: Point) -> bool:

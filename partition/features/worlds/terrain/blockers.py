@@ -52,8 +52,11 @@ def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     for row in rows:
         for column in columns:
             key, index = locate(column, row)
-            if (floor := 0 if floors is None else floors.get(row * tiles.width * n + column)) is not None:
-                by_chunk.setdefault(key, (name, []))[1].append(floor * CHUNK_AREA + index)
+            floor = 0 if floors is None else floors.get(row * tiles.width * n + column)
+            if floor is None:  # it overhangs the edge of its floor here
+                continue
+            _, covered = by_chunk.setdefault(key, (name, []))
+            covered.append(floor * CHUNK_AREA + index)
     return by_chunk
 
 
@@ -179,13 +182,18 @@ class BlockerReports:
         before = read_blockers(data.blockers)
         after = dict(before)
         for oid, blocker in message.blockers:
-            if blocker is not None and blocker[1]:
+            if blocker is None:
+                after.pop(oid, None)
+                continue
+            name, covered = blocker
+            if covered:
                 after[oid] = blocker
-            elif oid in after and (blocker is None or blocker[0] == after[oid][0]):
+            elif oid in after and after[oid][0] == name:  # see `SetBlockers`
                 del after[oid]
         if after != before:
             fields = message.name.fields | asdict(replace(data, blockers=pack_blockers(after)))
-            self._store.put(image := Image(message.chunk, chunk_kind(message.name.world), 1, pack(fields)))
+            image = Image(message.chunk, chunk_kind(message.name.world), 1, pack(fields))
+            self._store.put(image)
             outcome = self._dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.blockers")
             self._terrains.replicas.applies_since[message.chunk] = message.at
             self._outcomes.apply(outcome, SYSTEM_CALLER)

@@ -85,12 +85,16 @@ class ChunkKeeper:
 
     def _lasting_world(self, stored: StoredInstance | None) -> WorldKind | None:
         """Return an instance's world if its map is generated, and it is owned or kept unusually long."""
-        world = stored and self._core.dispatcher.plugins.worlds.get(world_of(stored.zone))
-        if stored is None or not isinstance(world, WorldKind):
+        if stored is None:
             return None
-        tiles = world.declared.maps.get(split_place(place := place_of(stored.zone))[0])
+        world = self._core.dispatcher.plugins.worlds.get(world_of(stored.zone))
+        if world is None:
+            return None
+        place = place_of(stored.zone)
+        tiles = world.declared.maps.get(split_place(place)[0])
+        is_generated = tiles is not None and tiles.contents.generate is not None
         is_lasting = stored.owner or world.declared.kept_s(place) > World.DEFAULT_KEPT_S
-        return world if is_lasting and tiles is not None and tiles.contents.generate is not None else None
+        return world if is_generated and is_lasting else None
 
     def keep(self, stored: StoredInstance, *, is_urgent: bool) -> None:
         """Begin to store an instance, if it is lasting.

@@ -107,7 +107,8 @@ class Obstacles:
             watch.is_verified = not is_new
             if is_new:
                 watch.route = None  # it has been elsewhere since
-                (watch.trail or deque()).clear()
+                if watch.trail:
+                    watch.trail.clear()
             self._index(watch)
             if is_new or entity.cs_intent == LAND:
                 self._repair(watch, self._turn.world_time)
@@ -150,7 +151,8 @@ class Obstacles:
     def sweep(self) -> None:
         """Forget the entities that have left their zones, and those of zones that were just unloaded."""
         for watch in [watch for watch in self._watches.values() if not self._is_current(watch)]:
-            self._unindex(self._watches.pop(entry := watch.entry))
+            entry = watch.entry
+            self._unindex(self._watches.pop(entry))
             self.waiting.pop(watch, None)
             self._with_trails.pop(watch, None)
             if entry.body and entry.route.speed and entry.route.end <= self._turn.world_time:
@@ -196,14 +198,19 @@ class Obstacles:
             self._put_back(watch, trails.before_wall(trail, watch.terrain.in_units))
 
     def _put_back(self, watch: Watch, point: Point | None, closed: Container[Tile] = ()) -> None:
+        """Return an entity to the point before a wall through which it has walked, if there is one."""
+        if point is None or not self._is_current(watch):
+            return
         zone, entry, now = watch.zone, watch.entry, self._turn.world_time
-        if point is None or not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
+        entity = self._zones.read(entry.body)
+        if entity is None:
             return
         if entity.route != entry.route.data:
             return  # a handler has just moved it
         repair = Repair(watch.terrain.in_units, entry.kind, entry.route, entity.cs_intent, entity.speed, now)
         repair.restart_at(point)
-        (watch.trail or deque()).clear()
+        if watch.trail:
+            watch.trail.clear()
         watch.route = None
         self._store.set_transient(entry.body, INTENT, repair.intent)
         self._zones.reroute(entity, zone, entry, repair.route, now)
@@ -216,11 +223,12 @@ class Obstacles:
     def apply_changes(self) -> None:
         """Repair the routes near the tiles that have changed, and in the chunks that have become known."""
         terrains = self._zones.terrains
-        changes, late, terrains.changes, terrains.late = terrains.changes, terrains.late, {}, {}
+        changes, terrains.changes = terrains.changes, {}
+        late, terrains.late = terrains.late, {}
         affected: dict[Watch, float] = {}
         closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}
         for (terrain, key), (time, before, after, version) in changes.items():
-            left, top, right, bottom = -inf, -inf, inf, inf
+            left, top, right, bottom = -inf, -inf, inf, inf  # all of a chunk that has just become known
             if before is not None:
                 if not (tiles := _changed_tiles(key, before, after)):
                     continue
@@ -228,7 +236,8 @@ class Obstacles:
                 closed[terrain].update(walls)
                 if walls and (terrain, key) in late:
                     self._undo_passages(terrain, walls, late[terrain, key])
-                (left, right), (top, bottom) = ((min(axis), max(axis)) for axis in zip(*tiles, strict=True))
+                columns, rows = zip(*tiles, strict=True)
+                left, top, right, bottom = min(columns), min(rows), max(columns), max(rows)
             for watch in self.by_chunk.get((terrain, key), ()):
                 if before is None and watch.version >= version:
                     continue  # its comparison has already seen this chunk
@@ -239,6 +248,7 @@ class Obstacles:
             self._repair(watch, time, closed[watch.terrain])
 
     def _undo_passages(self, terrain: Terrain, walls: list[Tile], since: float) -> None:
+        """Put back the entities that have crossed these walls since another group built them."""
         for watch in [watch for watch in self._with_trails if watch.terrain is terrain]:
             if watch.entry.route.end > since or (watch.trail and watch.trail[-1].until > since):
                 trail = self._walked(watch, since)
@@ -257,6 +267,10 @@ class Obstacles:
     def _repair(
         self, watch: Watch, changed_at: float, closed: Container[Tile] = (), *, may_search: bool = False
     ) -> None:
+        """Fit a route to the tiles, of which the `closed` ones have become solid at the time `changed_at`.
+
+        Without `may_search`, an entity that needs a detour only joins `waiting`.
+        """
         zone, entry, terrain, now = watch.zone, watch.entry, watch.terrain, self._turn.world_time
         if not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
             return
@@ -267,8 +281,12 @@ class Obstacles:
         if repair.keep_if_clear():
             watch.is_verified = True
         else:
-            since = max(own_time, route.start) if watch.is_verified or not intent else route.start
-            watch.is_verified |= None not in [terrain.chunk_at(key) for key in watch.keys]
+            since = max(own_time, route.start)
+            if intent and not watch.is_verified:
+                since = route.start  # the wall may have been built at any time during its handover
+            chunks = [terrain.chunk_at(key) for key in watch.keys]  # this also asks for the missing ones
+            if None not in chunks:
+                watch.is_verified = True
             repair.avoid_walls(since, closed)
         if repair.is_at_solid_start and (may_search or not watch.searched_tiles):
             self._widen_search(watch, repair)
@@ -277,7 +295,8 @@ class Obstacles:
         watch.version = terrain.version
         if may_search and repair.intent.startswith(DETOUR):
             repair.find_detour()
-            if not repair.intent and "think" in entry.kind.hooks and entry.think_at > now:
+            has_given_up = not repair.intent
+            if has_given_up and "think" in entry.kind.hooks and entry.think_at > now:
                 zone.schedule_think(entry, now)
         if repair.needs_chunks or repair.intent.startswith((DETOUR, LAND)) or not watch.is_verified:
             self.waiting[watch] = None

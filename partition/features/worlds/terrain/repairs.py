@@ -92,11 +92,13 @@ class Repair(Struct):
     def find_detour(self) -> None:
         """Continue to the goal of a walk that a wall has cut, or stop if there is no path."""
         start = max(self.now, self.route.start)
-        point, (x, y, reach, *elevation) = self.route.position(start), map(float, self.intent.split()[1:])
-        tiles, goal = self.tiles.floor_at(point), elevated(x, y, next(iter(elevation), None))
+        point = self.route.position(start)
+        x, y, reach, *elevation = map(float, self.intent.split()[1:])  # see DETOUR
+        goal = elevated(x, y, elevation[0] if elevation else None)
+        tiles = self.tiles.floor_at(point)
         if (path := tiles.path_between(point, goal, reach)) is not None:
             self.route, self.intent = read_route(tiles._pack_route(start, self.route.speed, path)), WALK
-        elif self._knows(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
+        elif self._require_chunks(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
             self.route, self.intent = standing_at(point, start, 0), ""
 
     def leave_start(self, terrain: Terrain, reach_tiles: int) -> None:
@@ -105,7 +107,8 @@ class Repair(Struct):
         free = terrain.open_ground(point, reach_tiles)
         if free and reach_tiles < MAX_SEARCH_TILES:  # no pocket, so the chunks beyond it do not matter
             reach_tiles = ceil(dist(point, free) * n) + POCKET_TILES
-        if self._knows(point, reach_tiles / n) and free:
+        is_known = self._require_chunks(point, reach_tiles / n)
+        if is_known and free:
             self.intent, self.is_at_solid_start = "", False
             self._move_to(free)
 
@@ -121,14 +124,17 @@ class Repair(Struct):
             self.route = part_of(self.tiles, route, max(start, route.start), route.end)
 
     def _slide_again(self, time: float, is_interrupted: bool) -> None:
+        """Compute the route of a held key anew, because walls along it have appeared or disappeared."""
         _, dx, dy, until = self.intent.split()
         route, speed = self.route, min(self.route.speed, self.max_speed)
-        if float(until) <= (time := max(time, route.start)) or speed <= 0:
+        time = max(time, route.start)
+        if float(until) <= time or speed <= 0:
             return
 
         def slide_from(start: float) -> Route:
             distance = speed * (float(until) - start)
-            tiles = self.tiles.floor_at(point := route.position(start))
+            point = route.position(start)
+            tiles = self.tiles.floor_at(point)
             return read_route(
                 tiles._pack_route(start, speed, tiles.slide(*point, int(dx), int(dy), distance))
             )
@@ -140,14 +146,19 @@ class Repair(Struct):
             self.route = whole if dist(whole.position(time), rest.origin) <= TOLERANCE else rest
 
     def _leave_wall(self, point: Point, time: float, closed: Container[Tile]) -> None:
+        """Move an entity out of the wall in which it is at a time."""
         route, tiles, free = self.route, self.tiles, None
-        # An avatar that logs in inside a wall may be on either side of it.
+        # An avatar that logs in inside a long wall could step out on the wrong side, for example into a
+        # stranger's base. It goes to the start instead.
         if tile_at(tiles, point) in closed or not self.kind.is_avatar or is_small_obstacle(tiles, point):
             back = STEP_BACK_TILES if time < route.end else TOLERANCE
             toward = route.position(min(time, route.end) - back / route.speed) if route.speed else point
             free = step_out(tiles, point, closed, toward)
         self._move_to(free or point)
-        if free is None and self._knows(point, SMALL_OBSTACLE_TILES) and self.kind.is_avatar:
+        if free is not None:
+            return
+        is_known = self._require_chunks(point, SMALL_OBSTACLE_TILES)
+        if is_known and self.kind.is_avatar:
             self._land(first_start(tiles))
 
     def _land(self, point: Point) -> None:
@@ -157,8 +168,10 @@ class Repair(Struct):
         if self.kind.is_avatar and not self.tiles.is_free(*point) and is_start(self.tiles, point):
             self.is_at_solid_start = True
             self._move_to(point)
-        elif not self._knows(point, LANDING_RANGE if free is None else dist(point, free)):
-            self._move_to(point)
+            return
+        reach = LANDING_RANGE if free is None else dist(point, free)
+        if not self._require_chunks(point, reach):
+            self._move_to(point)  # it waits there, because a missing chunk may have a nearer point
         elif free is None and self.kind.is_avatar:
             self._land(first_start(self.tiles))
         else:
@@ -170,7 +183,8 @@ class Repair(Struct):
             floors = floors_of(self.tiles)
             self.route = standing_at(floors.on_ground(point) if floors else point, self.now, self.route.speed)
 
-    def _knows(self, point: Point, reach: float) -> bool:
+    def _require_chunks(self, point: Point, reach: float) -> bool:
+        """Return whether the chunks around a point are known, and set `needs_chunks` accordingly."""
         self.needs_chunks = not is_known_around(self.tiles, *point, reach)
         return not self.needs_chunks
 

@@ -87,9 +87,9 @@ def step_out(tiles: TileMap, point: Point, closed: Container[Tile], toward: Poin
     visited = set(frontier)
     while frontier:
         sides = {side for tile in frontier for side in _sides_of(tile)} - visited
-        if exits := [
-            near for side in sorted(sides) if tiles.is_free(*(near := _nearest_in(tiles, side, point)))
-        ]:
+        candidates = [_nearest_in(tiles, side, point) for side in sorted(sides)]
+        exits = [candidate for candidate in candidates if tiles.is_free(*candidate)]
+        if exits:
             return min(exits, key=partial(dist, toward))
         visited |= sides
         frontier = {side for side in sides if side in closed}

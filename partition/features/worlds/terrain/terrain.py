@@ -170,11 +170,15 @@ class Terrain(TileMap):
     # --- the grids ---
 
     def _paint(self, key: ChunkKey, flags: bytes, former: ChunkTiles | None = None) -> None:
-        if former is not None and len(indexes := differing_tiles(former.flags, flags)) <= FEW_TILES:
-            for index in indexes:
-                if self._contains(*(tile := tile_of(key, index))):
-                    self.paint_tile(*tile, flags[index])
-            return
+        """Copy a chunk's flags into the map's grids: tile by tile if few have changed, or else by rows."""
+        if former is not None:
+            indexes = differing_tiles(former.flags, flags)
+            if len(indexes) <= FEW_TILES:
+                for index in indexes:
+                    tile = tile_of(key, index)
+                    if self._contains(*tile):
+                        self.paint_tile(*tile, flags[index])
+                return
         left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
         columns, rows = min(CHUNK_TILES, width - left), min(CHUNK_TILES, self.height - top)
         for cells, table in zip(self._cells, self.CELL_VALUES, strict=True):

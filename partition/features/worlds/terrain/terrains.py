@@ -83,7 +83,9 @@ class Terrains:
         return self.loaded.get(key) or self.loaded.setdefault(key, self._create(world, place))
 
     def _create(self, world: WorldKind, place: str) -> Terrain:
-        return (FloorTerrain if world.declared.map_of(place).contents.floors else Terrain)(self, world, place)
+        if world.declared.map_of(place).contents.floors:
+            return FloorTerrain(self, world, place)
+        return Terrain(self, world, place)
 
     def open(self, context: RunContext, world: str, place: str) -> Terrain:
         """Return a terrain for a handler, which can then change it."""

@@ -51,7 +51,8 @@ def before_tiles(trail: Iterable[Stretch], closed: Iterable[Tile], tiles: TileMa
             start, goal = route.position(begin), route.position(end)
             entries = ((_entry(start, goal, tile, n), tile) for tile in closed)
             for fraction, (column, row) in sorted(entry for entry in entries if entry[0] <= 1.0):
-                floor = tiles.floor_at(route.position(time := begin + fraction * (end - begin)))
+                time = begin + fraction * (end - begin)
+                floor = tiles.floor_at(route.position(time))
                 if floor is tiles or not floor.is_free((column + 0.5) / n, (row + 0.5) / n):
                     return _just_before(route, time, n)
     return None

@@ -117,7 +117,8 @@ class _Selection:
         while mask and size < limit:
             slot = mask.bit_length() - 1
             mask ^= 1 << slot
-            taken.append(item := items[slot])
+            item = items[slot]
+            taken.append(item)
             size += len(item)
         self.size = size
         return mask

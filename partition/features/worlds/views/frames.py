@@ -4,6 +4,9 @@ A row is packed once per change, and a frame concatenates rows. The budget is a 
 *credit*. A frame that would exceed it has only a selection of the rows and events. What cannot wait, such as
 the avatar's own fields, then becomes *debt*, which is repaid gradually so that the view never freezes.
 
+Sets of entities and events are integer *masks*, with one bit for each *slot*; see `interest`. Frames are put
+together from pieces of MessagePack, in which a byte from 0xA0 begins a short string, and one from 0x80 a map.
+
 Invariant: a client gets no entity outside the cells around its avatar, and no private field but its avatar's.
 """
 
@@ -114,12 +117,14 @@ class Publication:
         changed, oversized = entities.changes[-1], []
         has_extras = zone.tile_stream is not None or zone.state != zone.sent_state
         for (gateway, connection), player in zone.by_binding.items():
+            # Refill the credit. Debt takes a part of the refill, and all that would overflow.
             credit = player.credit + allowance
             if player.debt:
                 repaid = min(player.debt, max(int(allowance * REPAYMENT_PART), credit - max_credit))
                 credit, player.debt = credit - repaid, player.debt - repaid
             player.credit = credit = credit if credit < max_credit else max_credit
 
+            # Find the entities in view, those of them that have changed, and the events nearby.
             if player.needs_snapshot:
                 player.slot, player.view, player.backlog = entities.slots[player.entry.id], 0, 0
             column, row = entities.columns[player.slot], entities.rows[player.slot]
@@ -132,9 +137,9 @@ class Publication:
                 kept = view & player.view
                 if kept != player.view:
                     fields = (_join(_gone, player.view ^ kept, entities.paths),)
-                rows |= view ^ kept
+                rows |= view ^ kept  # those that have come into view
                 player.view = view
-            if rows >> player.slot & 1:
+            if (rows >> player.slot) & 1:  # the player's own avatar is sent apart from the others
                 rows ^= 1 << player.slot
                 values = (b"\xa4self" + player.entry.row,)
             if player.own != player.sent_own or player.needs_snapshot:
@@ -146,6 +151,7 @@ class Publication:
                 fields += self._extra_fields(player)
                 credit = player.credit
 
+            # Send everything if it fits. Otherwise the rows join the backlog, from which `Crowd` selects.
             if not player.backlog:
                 if not (rows or heard or fields or values):
                     continue
@@ -163,11 +169,12 @@ class Publication:
                         self._frames[gateway][connection] = frame
                         player.credit, player.needs_snapshot = credit - len(frame), False
                         continue
-            player.backlog = player.backlog & view | rows
+            player.backlog = (player.backlog & view) | rows
             oversized.append(_Oversized((gateway, connection), player, fields, values, heard))
         return oversized
 
     def _add_selection(self, oversized: _Oversized, crowd: Crowd, events: VisibleEvents) -> None:
+        """Add a frame with as many of a player's events and rows as its credit allows."""
         player, fields, values = oversized.player, oversized.fields, oversized.values
         budget, credit = self._zone.world.declared.bytes_per_s, player.credit - len(self._head)
         heard, size, overdraft = oversized.events, 0, 0
@@ -188,7 +195,10 @@ class Publication:
         frame = self._pack_frame(fields, values, near, _join(_events, heard, events.items))
         self._frames[gateway][connection] = frame
         # Only the selection is charged at once, or large private fields would hold up the rows.
-        charge = max(len(frame) - sum(map(len, fields + values), overdraft), 0) if rows or heard else 0
+        charge = 0
+        if rows or heard:
+            deferred_bytes = sum(map(len, fields + values)) + overdraft
+            charge = max(len(frame) - deferred_bytes, 0)
         player.credit -= charge
         player.debt += len(frame) - charge
 

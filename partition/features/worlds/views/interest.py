@@ -37,7 +37,8 @@ class Visible:
         """Add a slot to a cell or take it out again, and return the cell's column and row."""
         column, row = coordinates = divmod(cell + _MARGIN, COLUMN)
         from_column, from_row = self.from_column, self.from_row
-        while len(from_row) <= (column if column > row else row) + VIEW_CELLS:
+        farthest = column if column > row else row
+        while len(from_row) <= farthest + VIEW_CELLS:
             from_column.append(0)
             from_row.append(0)
         for step in _STEPS:

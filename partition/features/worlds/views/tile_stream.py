@@ -192,5 +192,10 @@ class TileStream:
 
     def _charge(self, paid_at: float, data: bytes, part: float) -> float:
         now = self._now  # `min` and `max` are several times slower
-        since = now if paid_at > now else paid_at if paid_at > now - BURST_S else now - BURST_S
+        if paid_at > now:
+            since = now
+        elif paid_at > now - BURST_S:
+            since = paid_at
+        else:
+            since = now - BURST_S
         return since + len(data) / (part * self._budget)
