@@ -135,7 +135,8 @@ class Avatar(Entity):
         handler.world_time = handler.present  # clients do not predict clicks
         if self.cs_input_lag_s:
             self.cs_input_lag_s = 0.0
-        tiles, point = self.tiles, (x, y)
+        tiles = self.tiles
+        point = (x, y)
         if elevation is not None:
             point = elevated(x, y, min(max(elevation, -MAX_ELEVATION), MAX_ELEVATION))
             tiles = tiles.floor_at(point)
@@ -155,10 +156,12 @@ class Avatar(Entity):
         Only the angle of (dx, dy) matters; see `TileMap.slide`. An override gets any angle if it annotates
         both as `Heading`. Otherwise, client libraries send it the nearest of eight directions, as -1, 0 or 1.
         """
-        present, age_s = running.get().present, ctx.now - ctx.render_time
+        present = running.get().present
+        age_s = ctx.now - ctx.render_time
         self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
-        tiles, speed = self.tiles, self._checked_speed(None)
+        tiles = self.tiles
+        speed = self._checked_speed(None)
         if self._cs_has_floors:  # on stairs, the floor can differ from that at the handler's time
             tiles = tiles.floor_at(read_route(self.route).position(round(time, 3)))
         start, x, y = self._departure(tiles, round(time, 3), to_nearest=is_heading(dx, dy))
@@ -181,7 +184,8 @@ class Avatar(Entity):
 
     def _slow_down(self, former_speed: float) -> None:
         """Apply a lowered `speed` to the rest of the route, or a client could keep a boost by waiting."""
-        route, time = read_route(self.route), running.get().world_time
+        route = read_route(self.route)
+        time = running.get().world_time
         has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
         continues = time < route.end or self.cs_intent.startswith(DETOUR)
         if continues and has_former_speed and 0 <= self.speed < former_speed:
@@ -197,11 +201,13 @@ class Avatar(Entity):
     def _own_time(self, present: float) -> float:
         if not self.cs_input_lag_s:
             return present
-        lagged, final = present - self.cs_input_lag_s, self._final_time(present)
+        lagged = present - self.cs_input_lag_s
+        final = self._final_time(present)
         return lagged if lagged > final else final
 
     def _final_time(self, present: float) -> float:
-        start, final_at = read_route(self.route).start, self.cs_route_final_at
+        start = read_route(self.route).start
+        final_at = self.cs_route_final_at
         final = start if start > final_at else final_at
         return final if final < present else present
 

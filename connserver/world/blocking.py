@@ -27,7 +27,8 @@ def nearest_square(position: Point, size: Size | None, other: Point) -> Point:
     """Return the middle of a footprint's square that is nearest to a point. Without a size, `position`."""
     if size is None:
         return position
-    (left, top), (x, y) = center_of(position), center_of(other)
+    left, top = center_of(position)
+    x, y = center_of(other)
     x, y = min(max(x, left), left + size[0] - 1), min(max(y, top), top + size[1] - 1)
     return elevated(x, y, elevation_of(position))
 
@@ -49,7 +50,8 @@ def edge_toward(center: Point, other: Point) -> Point:
 
 def sides_of(center: Point, size: Size = ONE_SQUARE) -> list[list[Point]]:
     """Return, for each of a footprint's four sides, the points at which others stand next to its squares."""
-    (left, top), step = center, 0.5 + WALL_DISTANCE
+    left, top = center
+    step = 0.5 + WALL_DISTANCE
     columns, rows = [left + dx for dx in range(size[0])], [top + dy for dy in range(size[1])]
     return [
         *([(x, y) for y in rows] for x in (left - step, columns[-1] + step)),

@@ -238,7 +238,8 @@ class Entity(Object):
 
     def _cs_line_to(self, other: Position) -> tuple[Point, Point] | None:
         """Return the nearest points of this entity and a target, or None if that is in another place."""
-        own, size = self.DECLARATION, None
+        own = self.DECLARATION
+        size = None
         if isinstance(other, Entity):
             if other.place != self.place or other.DECLARATION.world is not own.world:
                 return None
@@ -475,7 +476,8 @@ class Entity(Object):
         return is_on_course or self._walk_beside(obstacle, speed)
 
     def _walk_beside(self, obstacle: Position, speed: float | None = None) -> bool:
-        center, distance = _point_of(obstacle), partial(dist, self.position)
+        center = _point_of(obstacle)
+        distance = partial(dist, self.position)
         tiles = self.tiles.floor_at(center)
         free = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
         nearest = sorted((min(side, key=distance) for side in free if side), key=distance)
@@ -554,9 +556,11 @@ class Entity(Object):
 
     def _cross_areas(self, ctx: Context, time: float, key: str) -> None:
         """Enter the area with this key at a time, or leave it if the entity is inside."""
-        handler, keys = running.get(), self.tiles.area_keys
+        handler = running.get()
+        keys = self.tiles.area_keys
         handler.world_time = max(time, self._final_time(handler.present))
-        (area,), current = keys.unpack(key, *self.position), self._areas()
+        (area,) = keys.unpack(key, *self.position)
+        current = self._areas()
         if area in current:
             self._exit_areas(ctx, [other for other in current if other is not area])
         else:

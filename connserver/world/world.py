@@ -285,7 +285,8 @@ class World(Generic[S]):
         * `range`: how far it flies unless it hits something, at most the world's `sight`.
         * `radius`: how close to an entity's position it must come to hit it, at most 2.
         """
-        source, label = caller(), f"projectile {name}"
+        source = caller()
+        label = f"projectile {name}"
         _check_range(source, label, "speed", speed, MIN_FLIGHT_SPEED, MAX_FLIGHT_SPEED)
         _check_range(source, label, "radius", radius, 0.05, MAX_HIT_RADIUS)
         sight = self._declared.sight
@@ -326,7 +327,8 @@ class World(Generic[S]):
                 self._renumber_tiles(name, tiles, source)
 
     def _rename_maps(self, maps: Mapping[str, str], source: SourceLine) -> None:
-        declared, former_grids = self._declared, self._zone_grids()
+        declared = self._declared
+        former_grids = self._zone_grids()
         declared.renamed_maps.add(maps, source)
         if invalid := [name for name in maps if not _is_map_name(name)]:
             source.refuse(f"migrate: no map can have had the name {invalid[0]!r}; check its spelling")
@@ -334,7 +336,8 @@ class World(Generic[S]):
         declared.instance_kept_s.clear()
         for name, tiles in self.maps.items():
             stored = declared.renamed_maps.stored(name)
-            declared.maps[stored], declared.instance_kept_s[stored] = tiles, self._kept_s[name]
+            declared.maps[stored] = tiles
+            declared.instance_kept_s[stored] = self._kept_s[name]
         for index, kind in enumerate(self._plugin.kinds):
             if former_grids.keys() <= kind.fixed.keys():
                 others = {option: value for option, value in kind.fixed.items() if option not in former_grids}
@@ -343,7 +346,8 @@ class World(Generic[S]):
     def _renumber_tiles(self, name: str, tiles: Mapping[int, int], source: SourceLine) -> None:
         if name not in self.maps:
             source.refuse(f"migrate: `on` names {name!r}, but the maps are {', '.join(self.maps)}")
-        mask, by_map = self.maps[name].contents.id_mask, self._declared.tile_ids
+        mask = self.maps[name].contents.id_mask
+        by_map = self._declared.tile_ids
         if not isinstance(tiles, Mapping) or not all(
             isinstance(tile, int) and 0 < tile <= mask for pair in tiles.items() for tile in pair
         ):
@@ -424,7 +428,8 @@ class World(Generic[S]):
             return {**tiles.chunk(x, y), "digest": digests[map]}
 
         def delete_avatar(ctx: Context, user: str) -> None:
-            entities, places = running.get().entities, []
+            entities = running.get().entities
+            places = []
             if oid := entities.avatar_of(self.name, ctx.objects.user(user)):
                 if ctx.level >= FeatureLevel.RESTORES:
                     entities.delete_avatar(self.name, user)
@@ -467,7 +472,8 @@ def _state_ref(plugin: Plugin, world: WorldDeclaration) -> Ref[Any]:
 
 
 def _check_options(world: WorldDeclaration) -> None:
-    source, label = world.source, f"world {world.name}"
+    source = world.source
+    label = f"world {world.name}"
     if not isinstance(world.name, str) or not _is_name(world.name) or world.name in RESERVED_PREFIXES:
         source.refuse(
             f"{world.name!r} is not a valid world name: use at most 24 of a-z, 0-9, '_' and '-', beginning "

@@ -128,7 +128,8 @@ class Dispatcher(BaseDispatcher):
         stopped_s: Callable[[float], float],
     ) -> None:
         """Give callbacks access to the group's sessions, rooms, zones, states, timers and stops."""
-        self.zones, self._is_new_timer = zones, is_new_timer
+        self.zones = zones
+        self._is_new_timer = is_new_timer
         self._set_environment(people=people, zones=zones, states=states, stopped_s=stopped_s)
 
     def refusal(self, method: Method, caller: Caller, now: float) -> ClientError | None:

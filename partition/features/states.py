@@ -111,7 +111,8 @@ class States:
         self._declared = {state.oid: state for state in self._dispatcher.plugins.all_states}
         self._stored = self._objects.get(self._oid, StoredStates) or StoredStates({})
         self.events.load(self._stored.published)
-        self._copies, self._overdue_at = {}, self._turn.now + STALLED_LOAN_S
+        self._copies = {}
+        self._overdue_at = self._turn.now + STALLED_LOAN_S
         for state in self._declared.values():
             self._outcomes.image_listeners[state.kind.name] = self._on_image
             replica = self._stored.replicas.get(_key(state))
@@ -147,7 +148,8 @@ class States:
         """Return the read-only copy. Raises DataMissing, or PluginLoadError if it stays unreadable."""
         if state in self._copies:
             return self._copies[state]
-        replica, is_overdue = self._stored.replicas.get(_key(state)), self._turn.now >= self._overdue_at
+        replica = self._stored.replicas.get(_key(state))
+        is_overdue = self._turn.now >= self._overdue_at
         if state.world or (replica is not None and is_overdue):
             return _new_copy(state, replica)
         problem = f"the state {state.name} has not arrived from group {self._router.groups.of(state.oid)} yet"
@@ -163,7 +165,8 @@ class States:
 
     def _set_published(self, name: str, fields: dict[str, Any]) -> None:
         """Note what clients are to have. The caller must flush the change, or store the record."""
-        former, packed = self._stored.published.get(name), _pack(fields)
+        former = self._stored.published.get(name)
+        packed = _pack(fields)
         if packed == (former or _pack({})):
             return
         self._stored.published[name] = packed
@@ -267,7 +270,8 @@ class States:
     # --- in every group ---
 
     def _distribute(self, message: ReplicateState) -> None:
-        replica, groups = message.replica, self._router.groups
+        replica = message.replica
+        groups = self._router.groups
         own = self._declared.get(replica.oid) if self._router.is_local(replica.oid) else None
         self._keep(replica, message.author)
         for group in groups:
@@ -281,7 +285,8 @@ class States:
                 self._router.send(object_id(first, 0), replace(message, first=first, last=last))
 
     def _keep(self, replica: StateReplica, author: int) -> None:
-        former, state = self._stored.replicas.get(replica.key), self._declared.get(replica.oid)
+        former = self._stored.replicas.get(replica.key)
+        state = self._declared.get(replica.oid)
         # After a split, a direct message can overtake an earlier one that the former group passes on.
         if former is not None and former.version >= replica.version:
             return

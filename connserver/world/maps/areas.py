@@ -34,14 +34,17 @@ class AreaIndex:
     ) -> Iterator[tuple[int, int]]:
         """Return the cells that a rectangle overlaps within the map."""
         width, height = self._width, self._height
-        left, right = left if left > 0.0 else 0, right if right < width else width
-        top, bottom = top if top > 0.0 else 0, bottom if bottom < height else height
+        left = left if left > 0.0 else 0
+        right = right if right < width else width
+        top = top if top > 0.0 else 0
+        bottom = bottom if bottom < height else height
         columns = range(floor(left) // size, floor(right) // size + 1)
         return product(columns, range(floor(top) // size, floor(bottom) // size + 1))
 
     def bordering(self, left: float, top: float, right: float, bottom: float) -> set[MapObject]:
         """Return the areas whose border may touch a rectangle."""
-        areas, objects = set(), self._objects
+        areas = set()
+        objects = self._objects
         for size, grid in self._grids.items():
             for cell in self._cells(size, left, top, right, bottom):
                 for number in grid.get(cell, ()):

@@ -84,7 +84,8 @@ class ChunkTiles(Struct, frozen=True, eq=False):
             return compact([old_and_new[is_new][index] for index, is_new in enumerate(self.outside)])
 
         added = [at for at in new.spawns if self.outside[(int(at[2]) & 31) << 5 | int(at[1]) & 31]]
-        layers, flags = tuple(map(merge, self.layers, new.layers)), bytes(merge(self.flags, new.flags))
+        layers = tuple(map(merge, self.layers, new.layers))
+        flags = bytes(merge(self.flags, new.flags))
         outside = bytes(map(min, self.outside, new.outside))
         return ChunkTiles(layers, flags, [*self.spawns, *added], outside, is_extended=True)
 
@@ -104,7 +105,9 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         self, base: ChunkTiles, old: Changes, new: Changes, names: Sequence[str], rule: TileFlags
     ) -> ChunkTiles:
         """Like `base.with_changes(new)`, but faster, for the result of `base.with_changes(old)`."""
-        layers, flags, indexes = list(self.layers), bytearray(self.flags), set[int]()
+        layers = list(self.layers)
+        flags = bytearray(self.flags)
+        indexes: set[int] = set()
         for number, name in enumerate(names):
             ids = new.get(name, _UNCHANGED)
             if changed := differing_tiles(old.get(name, _UNCHANGED), ids):
@@ -164,7 +167,8 @@ def changed_flags(
     shows there, so they end when one of its tiles is replaced, but not when an empty layer gets one.
     """
     # As large integers, the flags of all tiles are combined in one operation.
-    size, original = len(flags), int.from_bytes(flags)
+    size = len(flags)
+    original = int.from_bytes(flags)
     old, new = _flags_by_rule(before, rule), _flags_by_rule(after, rule)
     kept = bytearray((original & ~old).to_bytes(size))
     # A picture that is larger than the grid may be solid by the rule, and yet leave its own tile free.

@@ -109,7 +109,8 @@ class Contents:
     def cut(self, key: ChunkKey) -> ChunkTiles:
         """Return a chunk of a map that is not generated."""
         left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
-        columns, flags = min(CHUNK_TILES, width - left), 0
+        columns = min(CHUNK_TILES, width - left)
+        flags = 0
         starts = range(top * width + left, (top + CHUNK_TILES) * width, width)
         for cells, flag in ((self.solid, SOLID), (self.opaque, OPAQUE)):
             rows = [cells[start : start + columns].ljust(CHUNK_TILES, b"\1") for start in starts]

@@ -51,10 +51,14 @@ def find_detour(
 
 def _shorter_side(grid: Grid, start: Point, goal: Point, obstacle: Tile) -> tuple[float, list[Point]]:
     """Return the length and the points after `start` of the shorter way past an obstacle's corners."""
-    (x0, y0), (x1, y1), (column, row) = start, goal, obstacle
-    cells, width = grid.cells, grid.width
+    x0, y0 = start
+    x1, y1 = goal
+    column, row = obstacle
+    cells = grid.cells
+    width = grid.width
     index = row * width + column
-    dx, dy = 1 if x0 < x1 else -1, 1 if y0 < y1 else -1
+    dx = 1 if x0 < x1 else -1
+    dy = 1 if y0 < y1 else -1
     # The centers of the columns and rows beside the obstacle, on the side of the start and of the goal.
     near_x = column + 0.5 - dx * _extent(cells, index, -dx)
     far_x = column + 0.5 + dx * _extent(cells, index, dx)
@@ -78,9 +82,11 @@ def _shorter_side(grid: Grid, start: Point, goal: Point, obstacle: Tile) -> tupl
 
 def _extent(cells: bytes | bytearray | mmap, index: int, stride: int) -> int:
     """Return the number of steps from a blocked tile to the next free one. It ignores the ends of rows."""
-    steps, index = 1, index + stride
+    steps = 1
+    index = index + stride
     while 0 <= index < len(cells) and cells[index] and steps < MAX_EXTENT_TILES:
-        steps, index = steps + 1, index + stride
+        steps = steps + 1
+        index = index + stride
     return steps
 
 

@@ -101,12 +101,14 @@ def first_opaque(
 
     if (tile := floors.tile_at(x0, y0)) == NONE:
         return 0.0, NONE
-    node, borders = under(0.0), [(0.0, NONE), *crossings(x0, y0, x1, y1), (1.0, NONE)]
+    node = under(0.0)
+    borders = [(0.0, NONE), *crossings(x0, y0, x1, y1), (1.0, NONE)]
     for (entered, side), (left, _) in pairwise(borders):
         if side != NONE:
             row, column = divmod(tile, floors.width)
             tile = floors.tile_at(column + STEPS[side][0], row + STEPS[side][1])
-        former, node = node, under((entered + left) / 2)
+        former = node
+        node = under((entered + left) / 2)
         if node != NONE:
             is_blocked = floors.is_opaque(node)
         else:  # a hole, or the inside of a hill
@@ -138,7 +140,8 @@ class Sheet:
 
     def is_free(self, column: int, row: int) -> bool:
         """Whether the ground continues in a tile."""
-        floors, nodes = self._floors, self._nodes
+        floors = self._floors
+        nodes = self._nodes
         if (tile := floors.tile_at(column, row)) == NONE:
             return False
         if (node := nodes.get(tile)) is None:

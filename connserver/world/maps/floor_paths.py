@@ -58,7 +58,8 @@ def find_path(
 def _limits(floors: Floors, start: Waypoint, goal: Waypoint, radius: int) -> Iterator[tuple[Window, Band]]:
     """Like `search_windows`. Among many floors, the second is reduced, or a click could stall a worker."""
     ends = (floor(start[0]), floor(start[1])), (floor(goal[0]), floor(goal[1]))
-    (near, far), band = search_windows(*ends, radius), _ALL_LEVELS
+    near, far = search_windows(*ends, radius)
+    band = _ALL_LEVELS
     yield near, band
     allowed = MAX_SEARCHED_FLOORS * (2 * radius + 1) ** 2
     while far != near:
@@ -84,7 +85,8 @@ def _find_detour(
 ) -> list[float] | None:
     """Guess a way around an obstacle on the floor of the start, and return it if the ground leads there."""
     x, y, node = start
-    slack, route = min(MAX_DETOUR_TILES, max_distance - dist(start[:2], goal[:2])), [x, y]
+    slack = min(MAX_DETOUR_TILES, max_distance - dist(start[:2], goal[:2]))
+    route = [x, y]
     for point in find_detour(floors.grids[node // floors.area], (x, y), goal[:2], obstacle, slack) or ():
         if (node := floors.walk(node, route[-2], route[-1], *point, WALL_DISTANCE)[0]) == NONE:
             return None
@@ -98,7 +100,8 @@ def _search(floors: Floors, start: int, goal: int, window: Window, band: Band) -
     rows, columns = slice(top, window[3] + 1), slice(left, window[2] + 1)
     is_free = ~floors.solid_in(rows, columns) & _nodes_within(floors, window, band)
     count = int(np.flatnonzero(is_free.any(axis=(1, 2)))[-1]) + 1
-    is_free, links = is_free[:count], floors.links[:, :count, rows, columns]
+    is_free = is_free[:count]
+    links = floors.links[:, :count, rows, columns]
     climbs = np.where(links, links - np.arange(1, count + 1, dtype=np.int8)[:, None, None], count)
     graph = CustomGraph(is_free.shape)
     graph.set_heuristic(cardinal=1)
@@ -130,13 +133,16 @@ def free_points(
         levels = floors.levels[:, *window].astype(np.int32)
         numbers = np.where(levels, abs(levels - (level or 0)), np.inf).argmin(axis=0)
         rows, columns = np.nonzero(~np.take_along_axis(floors.solid_in(*window), numbers[None], 0)[0])
-        grounds, rows, columns = levels[numbers[rows, columns], rows, columns], rows + top, columns + left
+        grounds = levels[numbers[rows, columns], rows, columns]
+        rows, columns = rows + top, columns + left
         gaps = (np.maximum(abs(tiles + 0.5 - at) - 0.25, 0) for tiles, at in ((columns, x), (rows, y)))
         distances = np.hypot(*gaps)
         order = np.flatnonzero((searched < distances) & (distances <= reach))
-        order, searched = order[np.argsort(distances[order], kind="stable")], reach
+        order = order[np.argsort(distances[order], kind="stable")]
+        searched = reach
         while len(order):
-            first, order = order[0], order[1:]
+            first = order[0]
+            order = order[1:]
             point = clamp_into(x, int(columns[first])), clamp_into(y, int(rows[first]))
             if (node := floors.locate(*point, level)) != NONE:
                 yield *point, node
@@ -146,7 +152,8 @@ def free_points(
 
 def is_pocket(floors: Floors, node: int) -> bool:
     """Whether a free node is enclosed with so few others that an entity would be trapped there."""
-    reached, frontier = {node, NONE}, [node]
+    reached = {node, NONE}
+    frontier = [node]
     while frontier:
         node = frontier.pop()
         added = {floors.step(node, side) for side in range(4)} - reached

@@ -95,12 +95,14 @@ class FloorQueries(_Base):
         return self._floors.level_at(node, x * self.resolution, y * self.resolution)
 
     def _in_units(self, point: Waypoint) -> Point:
-        (x, y, node), n = point, self.resolution
+        x, y, node = point
+        n = self.resolution
         return elevated(x / n, y / n, self._to_elevation(self._floors.level[node]))
 
     def on_ground(self, point: Point) -> Point:
         """Return a point with the elevation of the ground that it refers to."""
-        view, (x, y) = self.floor_at(point), point
+        view = self.floor_at(point)
+        x, y = point
         node = view._node(x, y)
         if node == NONE:
             return elevated(x, y, self._to_elevation(view._level or 0.0))
@@ -108,7 +110,8 @@ class FloorQueries(_Base):
         return elevated(x, y, self._to_elevation(level))
 
     def to_scene(self, x: float, y: float) -> ScenePoint:
-        n, (left, _, top) = self.resolution, self._scene.origin
+        n = self.resolution
+        left, _, top = self._scene.origin
         node = self._floors.nearest(self._floors.tile_at(x * n, y * n), self._level or 0.0)
         level = 0.0 if node == NONE else self._floors.level_at(node, x * n, y * n)
         return left + x, self._to_elevation(level), top + y
@@ -145,10 +148,13 @@ class FloorQueries(_Base):
         (left, right), (top, bottom) = sorted((start[0], end[0])), sorted((start[1], end[1]))
         areas = self.area_index.bordering(left, top, right, bottom).union(self.area_index.at(*start))
         limits = {self._to_level(limit) for area in areas for limit in area.elevations if isfinite(limit)}
-        fractions, floors, n = self.area_index.borders_along(start, end), self._floors, self.resolution
+        fractions = self.area_index.borders_along(start, end)
+        floors = self._floors
+        n = self.resolution
         node = self.floor_at(start)._node(*start) if limits else NONE
         for fraction, side in crossings(start[0] * n, start[1] * n, end[0] * n, end[1] * n):
-            former, node = node, floors.linked(node, side)
+            former = node
+            node = floors.linked(node, side)
             if node == NONE:
                 break
             low, high = sorted((floors.level[former], floors.level[node]))
@@ -159,11 +165,13 @@ class FloorQueries(_Base):
     # --- tiles ---
 
     def tile(self, layer: str | int, x: float, y: float) -> int:
-        number, node = self._layer_index(layer), self._node(x, y)
+        number = self._layer_index(layer)
+        node = self._node(x, y)
         return 0 if node == NONE else super().tile(self._layer_of(node, number), x, y)
 
     def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
-        number, node = self._layer_index(layer), self._node(x, y)
+        number = self._layer_index(layer)
+        node = self._node(x, y)
         if number == 0 or not self._contains(x, y) or self._built is None:
             super().set_tile(number, x, y, tile)  # which says why it cannot
         elif node != NONE:
@@ -239,14 +247,17 @@ class FloorQueries(_Base):
         return line if self._contains(x0, y0) and self._contains(x1, y1) else None
 
     def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
-        line, node = self._line(x0, y0, x1, y1), self._node(x0, y0)
+        line = self._line(x0, y0, x1, y1)
+        node = self._node(x0, y0)
         if line is None or not self._floors.is_free(node):
             return False
         last_node, _ = self._floors.walk(node, *line, TOUCH)
         return last_node != NONE
 
     def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> Point | None:
-        n, floors, node = self.resolution, self._floors, self._node(x0, y0)
+        n = self.resolution
+        floors = self._floors
+        node = self._node(x0, y0)
         if not isfinite(x0 + y0 + x1 + y1):
             raise ValueError(f"first_obstacle: ({x0}, {y0}) and ({x1}, {y1}) must be finite")
         line = x0 * n, y0 * n, x1 * n, y1 * n
@@ -294,7 +305,8 @@ class FloorQueries(_Base):
 
     def _is_open(self, tile: int, level: float) -> bool:
         """Whether an area marks a tile as see-through at a level, such as a railing. The last area counts."""
-        elevation, is_open = self._to_elevation(level), False
+        elevation = self._to_elevation(level)
+        is_open = False
         for area in self.area_index.at(*self._center_of(tile)):
             if "opaque" in area.properties and area.elevations[0] <= elevation < area.elevations[1]:
                 is_open = not area.properties["opaque"]
@@ -304,14 +316,17 @@ class FloorQueries(_Base):
         """Whether a line that follows the ground arrives on the floor of its end, if that has one."""
         if elevation_of(end) is None or not (self._contains(*start) and self._contains(*end)):
             return True
-        n, floors = self.resolution, self._floors
+        n = self.resolution
+        floors = self._floors
         ends = [(x * n, y * n) for x, y in (start, end)]
         level = profile(floors, ends, self.floor_at(start)._ground(*start))[-1][1]
         return abs(level - self.floor_at(end)._ground(*end)) < MIN_HEADROOM / 2
 
     def are_on_different_floors(self, start: Point, end: Point) -> bool:
         """Whether either point has ground above or below it that is nearer to the other's elevation."""
-        first, last, n, floors = elevation_of(start), elevation_of(end), self.resolution, self._floors
+        first, last = elevation_of(start), elevation_of(end)
+        n = self.resolution
+        floors = self._floors
         if first is None or last is None or first == last:
             return False
         first, last = self._to_level(first), self._to_level(last)
@@ -335,13 +350,16 @@ class FloorQueries(_Base):
         return self.path_between((x0, y0), (x1, y1), max_distance)
 
     def path_between(self, start: Point, goal: Point, max_distance: float = 48) -> list[float] | None:
-        reach, n, built = self._search_tiles(max_distance), self.resolution, self._built
+        reach = self._search_tiles(max_distance)
+        n = self.resolution
+        built = self._built
         if not (self._contains(*start) and self._contains(*goal)) or dist(start, goal) > max_distance:
             return None
         x0, y0, x1, y1 = [to_units(coordinate) * n / PRECISION for coordinate in (*start, *goal)]
         if built is not None:
             built.load_line(x0, y0, x1, y1, DETOUR_REACH)
-        view, floors = self.floor_at(start), self._floors
+        view = self.floor_at(start)
+        floors = self._floors
         first, last = floors.locate(x0, y0, view._level), floors.locate(x1, y1, view.floor_at(goal)._level)
         if not (floors.is_free(first) and floors.is_free(last)):
             return None
@@ -351,7 +369,8 @@ class FloorQueries(_Base):
         return path and self._route_in_units(path)
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
-        n, node = self.resolution, self._node(x, y)
+        n = self.resolution
+        node = self._node(x, y)
         distance = min(distance * n, MAX_SEARCH_TILES)
         self._load_around(x * n, y * n, heading_reach(distance))
         is_free = Sheet(self._floors, node).is_free if self._floors.is_free(node) else lambda i, j: False

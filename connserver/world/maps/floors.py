@@ -51,12 +51,15 @@ class Floors:
 
     def __init__(self, tiles: Integers, levels: Integers, width: int, height: int, resolution: int) -> None:
         """Take the tile and level of each node, sorted by both."""
-        self.width, self.height, self.area, self.resolution = width, height, width * height, resolution
+        self.width, self.height = width, height
+        self.area = width * height
+        self.resolution = resolution
         self.offsets = 1, width, -1, -width
         self.max_rise = max_rise(resolution)
         floors = number_floors(tiles)
         self.count = int(floors.max()) + 1
-        nodes, shape = floors * self.area + tiles, (self.count, height, width)
+        nodes = floors * self.area + tiles
+        shape = (self.count, height, width)
         self.levels = np.zeros(shape, np.min_scalar_type(int(levels.max())))
         self.levels.ravel()[nodes] = levels
         self.links = np.zeros((4, *shape), np.uint8)
@@ -115,7 +118,8 @@ class Floors:
             return node
         # The ground is far from the point. Just beside a balcony, for example, the point is in the air and
         # must not refer to the street below. So look for a floor nearby that fits the level better.
-        (row, column), reach = divmod(tile, self.width), EDGE_REACH * self.resolution
+        row, column = divmod(tile, self.width)
+        reach = EDGE_REACH * self.resolution
         rows, columns = (slice(max(at - reach, 0), at + reach + 1) for at in (row, column))
         around = self.levels[:, rows, columns].astype(np.int32)
         from_level, from_ground = (np.where(around, abs(around - each), inf) for each in (level, ground))
@@ -218,7 +222,8 @@ class Floors:
     def level_at(self, node: int, x: float, y: float) -> float:
         """Interpolate between the centers of linked nodes, as docs/reference/netcode.md specifies."""
         u, v = x % 1 - 0.5, y % 1 - 0.5
-        side_x, side_y = RIGHT if u > 0 else LEFT, DOWN if v > 0 else UP
+        side_x = RIGHT if u > 0 else LEFT
+        side_y = DOWN if v > 0 else UP
         beside, ahead = self.linked(node, side_x), self.linked(node, side_y)
         diagonal = self.linked(ahead, side_x) if beside == NONE else self.linked(beside, side_y)
         u, v = abs(u), abs(v)
@@ -226,7 +231,8 @@ class Floors:
         parts = (node, (1 - u) * (1 - v)), (beside, u * (1 - v)), (ahead, (1 - u) * v), (diagonal, u * v)
         for other, weight in parts:
             if other != NONE:
-                total, weights = total + self.level[other] * weight, weights + weight
+                total = total + self.level[other] * weight
+                weights = weights + weight
         return total / weights
 
 
@@ -235,7 +241,8 @@ def crossings(x0: float, y0: float, x1: float, y1: float) -> Iterator[tuple[floa
     column, step_x, next_x, per_column = tile_borders(x0, x1)
     row, step_y, next_y, per_row = tile_borders(y0, y1)
     columns, rows = abs(floor(x1) - column), abs(floor(y1) - row)
-    side_x, side_y = RIGHT if step_x > 0 else LEFT, DOWN if step_y > 0 else UP
+    side_x = RIGHT if step_x > 0 else LEFT
+    side_y = DOWN if step_y > 0 else UP
     while columns or rows:
         if columns and (next_x <= next_y or not rows):
             yield next_x, side_x

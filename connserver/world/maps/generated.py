@@ -99,7 +99,8 @@ def generate_all(contents: Contents, instance: str) -> Contents:
     """Return an instance of a generated map as a fixed map, whose objects include the spawn points."""
     if contents.generate is None:
         return contents
-    names, objects = [layer.name for layer in contents.layers], list(contents.objects)
+    names = [layer.name for layer in contents.layers]
+    objects = list(contents.objects)
     planes = np.zeros((1 + len(names), contents.height, contents.width), np.uint32)
     for top, left in product(range(0, contents.height, CHUNK_TILES), range(0, contents.width, CHUNK_TILES)):
         ground = contents.generate(instance, (left // CHUNK_TILES, top // CHUNK_TILES))

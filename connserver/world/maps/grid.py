@@ -51,7 +51,8 @@ class Grid:
         if y0 > y1:
             x0, x1 = x1, x0
             y0, y1 = y1, y0
-        cells, width = self.cells, self.width
+        cells = self.cells
+        width = self.width
         first = floor(x0 if x0 < x1 else x1)
         count = floor(x1 if x0 < x1 else x0) + 1 - first
         top, bottom = floor(y0), floor(y1)
@@ -78,15 +79,18 @@ class Grid:
         check_search_distance(max_distance)
         if self.is_free(x, y):
             return x, y
-        width, cells = self.width, self.cells
+        width = self.width
+        cells = self.cells
         if not (
             -max_distance <= x <= width + max_distance and -max_distance <= y <= self.height + max_distance
         ):
             return None
-        radius, column, own_row = ceil(max_distance), floor(x), floor(y)
+        radius = ceil(max_distance)
+        column, own_row = floor(x), floor(y)
         left, right = max(0, column - radius), min(width, column + radius + 1)
         column = min(max(column, 0), width - 1)
-        nearest, shortest = None, max_distance + TOUCH
+        nearest = None
+        shortest = max_distance + TOUCH
         for row in range(max(0, own_row - radius), min(self.height, own_row + radius + 1)):
             free_y, start = clamp_into(y, row), row * width
             if free_y - y >= shortest:
@@ -97,7 +101,8 @@ class Grid:
                 if index >= 0:
                     free_x = clamp_into(x, index - start)
                     if (distance := hypot(free_x - x, free_y - y)) < shortest:
-                        nearest, shortest = (free_x, free_y), distance
+                        nearest = (free_x, free_y)
+                        shortest = distance
         return nearest
 
     def way_out(self, x: float, y: float, max_distance: int) -> tuple[float, float] | None:
@@ -117,7 +122,8 @@ class Grid:
         for _ in range(MAX_POCKETS):
             if (point := rows.nearest_free(x, y - top, max_distance)) is None:
                 break
-            frontier, size = [(int(point[0]), int(point[1]))], 0
+            frontier = [(int(point[0]), int(point[1]))]
+            size = 0
             while frontier:
                 i, j = frontier.pop()
                 if rows.is_free(i, j):

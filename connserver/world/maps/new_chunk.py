@@ -80,7 +80,8 @@ class NewChunk:
         It is seamless, and the point may be outside the chunk. Each `scale` and `name` has its own pattern.
         About a quarter of all values are above 0.6, and a tenth above 0.7.
         """
-        index, table = self._indexes.get((x, y)), self._noises.get((scale, name))
+        index = self._indexes.get((x, y))
+        table = self._noises.get((scale, name))
         if index is None or table is None:
             if not 0.01 <= scale < inf:
                 raise ValueError(f"noise: `scale` is a width in tiles, such as 20, and cannot be {scale!r}")

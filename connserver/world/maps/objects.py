@@ -82,7 +82,8 @@ def border_fractions(area: MapObject, start: Point, end: Point) -> Iterator[floa
     """Yield where the line through two points meets an area's border, with 0 for `start` and 1 for `end`."""
     if area.shape == "ellipse":
         start, end = _on_unit_circle(area, *start), _on_unit_circle(area, *end)
-    (x, y), dx, dy = start, end[0] - start[0], end[1] - start[1]
+    x, y = start
+    dx, dy = end[0] - start[0], end[1] - start[1]
     square = dx * dx + dy * dy
     if area.shape == "ellipse":
         nearest = -(x * dx + y * dy)

@@ -118,15 +118,21 @@ def pull_tight(points: list[P], obstacle: Callable[..., object]) -> list[P]:
 
     `obstacle` takes the items of two points and a margin, like `Grid.obstacle`.
     """
-    route, reached, last, margin = [points[0]], 0, len(points) - 1, (WALL_DISTANCE,)
+    route = [points[0]]
+    reached = 0
+    last = len(points) - 1
+    margin = (WALL_DISTANCE,)
     while reached < last:
         origin = route[-1]
         # Look ahead in growing strides, and bisect after the first obstacle.
-        reached, hidden, stride = reached + 1, last + 1, 4
+        reached = reached + 1
+        hidden = last + 1
+        stride = 4
         while reached + 1 < hidden:
             ahead = min(reached + stride, last) if hidden > last else (reached + hidden) // 2
             if not obstacle(*(origin + points[ahead] + margin)):
-                reached, stride = ahead, stride * 2
+                reached = ahead
+                stride = stride * 2
             else:
                 hidden = ahead
         point = points[reached]

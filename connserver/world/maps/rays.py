@@ -21,13 +21,15 @@ def cast_ray(
         return None
     column, step_x, next_x, per_column = tile_borders(x0, x1)
     row, step_y, next_y, per_row = tile_borders(y0, y1)
-    fraction, touched = 0.0, [(column, row)]
+    fraction = 0.0
+    touched = [(column, row)]
     while fraction <= 1.0:
         for column, row in touched:
             x, y = column + 0.5, row + 0.5
             if not is_open(x, y, x, y):
                 return fraction, (x / n, y / n)
-        fraction, touched = min(next_x, next_y), []
+        fraction = min(next_x, next_y)
+        touched = []
         if next_x <= fraction + TOUCH:
             touched.append((column + step_x, row))
             next_x += per_column
@@ -41,7 +43,8 @@ def cast_ray(
 
 def tile_borders(start: float, end: float) -> tuple[int, int, float, float]:
     """For one axis: the first tile, the step, and the fractions up to the first border and between two."""
-    tile, length = floor(start), end - start
+    tile = floor(start)
+    length = end - start
     if not length:
         return tile, 0, inf, inf
     return tile, 1 if length > 0 else -1, (tile + (length > 0) - start) / length, 1 / abs(length)

@@ -63,13 +63,15 @@ class SceneQueries:
         return int(self._heights.item(row, column)) if self._grid._contains(column, row) else 0
 
     def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
-        n, height = self.resolution, self._heights.item
+        n = self.resolution
+        height = self._heights.item
         x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
         if not self._grid.line_of_sight(x0, y0, x1, y1):
             return False
         first, last = height(floor(y0), floor(x0)), height(floor(y1), floor(x1))
         first, last = first or last, last or first  # an end over water has no ground
-        steps, eye = ceil(hypot(x1 - x0, y1 - y0)) or 1, first + self._scene.eye_height * HEIGHT_STEPS
+        steps = ceil(hypot(x1 - x0, y1 - y0)) or 1
+        eye = first + self._scene.eye_height * HEIGHT_STEPS
         dx, dy, rise = (x1 - x0) / steps, (y1 - y0) / steps, (last - first) / steps
         for step in range(1, steps):
             if height(floor(y0 + dy * step), floor(x0 + dx * step)) > eye + rise * step:

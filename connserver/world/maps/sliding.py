@@ -20,7 +20,8 @@ def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> 
     budget = floor(distance * 100_000 + 0.5)  # in thousandths of those hundredths
     if (end := _end_in_the_open(grid, px, py, dx, dy, budget)) is not None:
         return [px / 100, py / 100] if end == (px, py) else [px / 100, py / 100, end[0] / 100, end[1] / 100]
-    cells, width, height = grid.cells, grid.width, grid.height
+    cells = grid.cells
+    width, height = grid.width, grid.height
 
     def is_free(i: int, j: int) -> bool:
         return 0 <= i < width and 0 <= j < height and not cells[j * width + i]
@@ -39,7 +40,8 @@ def _end_in_the_open(grid: Grid, x: int, y: int, dx: int, dy: int, budget: int) 
     # The rectangle of tiles that it passes, and one more in its direction.
     left, right = (x // 100, end_x // 100 + (dx > 0)) if dx >= 0 else (end_x // 100 - 1, x // 100)
     top, bottom = (y // 100, end_y // 100 + (dy > 0)) if dy >= 0 else (end_y // 100 - 1, y // 100)
-    find, width = grid.cells.find, grid.width
+    find = grid.cells.find
+    width = grid.width
     if left < 0 or top < 0 or right >= width or bottom >= grid.height:
         return None
     for row in range(top * width, bottom * width + 1, width):

@@ -24,7 +24,8 @@ class TileIds:
 
     def followed_by(self, renumbered: Mapping[int, int], mask: int) -> TileIds:
         """Add a step. A tile that has one of the new IDs and is not listed gets an ID that the step frees."""
-        step, sources = dict(renumbered), {new: old for old, new in renumbered.items()}
+        step = dict(renumbered)
+        sources = {new: old for old, new in renumbered.items()}
         for displaced in sources.keys() - renumbered.keys():
             freed = displaced
             while freed in sources:
@@ -47,7 +48,8 @@ class TileIds:
     def _translate(self, layers: Layers, table: Mapping[int, int]) -> Layers:
         if not table:
             return layers
-        translated, mask = {}, self._mask
+        translated = {}
+        mask = self._mask
         for name, ids in layers.items():
             used = {
                 tile: table[tile & mask] | tile & ~mask for tile in set(ids) if tile and tile & mask in table

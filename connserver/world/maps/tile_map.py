@@ -338,7 +338,8 @@ def floor_map_class() -> type[FloorQueries]:
 
 def in_units(grid: TileMap) -> TileMap:
     """Return the map that takes the positions of entities, for one that works in tiles."""
-    scene, floors = grid.contents.scene, grid.contents.floors
+    scene = grid.contents.scene
+    floors = grid.contents.floors
     if scene and floors:
         return floor_map_class()(grid, scene, floors)
     return SceneMap(grid, scene) if scene else grid

@@ -70,7 +70,8 @@ def list_objects(
     A search ends its page early after SEARCH_COST, so that it does not delay players' calls.
     """
     limit = max(1, min(limit, ADMIN_ROWS))
-    store, masking = dispatcher.store, Masking.of(dispatcher.plugins.kinds)
+    store = dispatcher.store
+    masking = Masking.of(dispatcher.plugins.kinds)
     matches: list[Image] = []
     if search is None:
         matches = store.page(kind, after, limit + 1)
@@ -100,7 +101,8 @@ def put_object(
 
     A sensitive field that is given as the mask keeps its value, so what was read can be written back.
     """
-    store, plugins = dispatcher.store, dispatcher.plugins
+    store = dispatcher.store
+    plugins = dispatcher.plugins
     kind = plugins.kinds.by_name.get(kind_name)
     if kind is None:
         known = ", ".join(sorted(plugins.kinds.by_name))
@@ -150,7 +152,8 @@ def delete_object(
     dispatcher: Dispatcher, oid: int, caller: Caller = OPERATOR, called: str = "object.delete"
 ) -> Outcome:
     """Delete a plugin's object, or any damaged object. Fails with `not_found` if there is none."""
-    store, plugins = dispatcher.store, dispatcher.plugins
+    store = dispatcher.store
+    plugins = dispatcher.plugins
     image = store.image(oid)
     if image is not None and store.is_damaged(oid):
         tombstone = Image(oid, image.kind, image.schema, None)

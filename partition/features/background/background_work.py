@@ -69,7 +69,10 @@ class BackgroundWork:
 
     def run_then(self, finished: _Finished) -> None:
         """Make an attempt at the `then` of finished work."""
-        core, work, caller, result = self._core, finished.work, finished.caller, finished.result
+        core = self._core
+        work = finished.work
+        caller = finished.caller
+        result = finished.result
         self.awaited.pop(id(work.arguments), None)
         if work.held and not core.router.is_local(work.held):
             return  # a split has moved the request to another worker

@@ -132,7 +132,8 @@ class Jobs:
 
     def load(self) -> None:
         """Schedule the stored jobs that are not running."""
-        self._delayed, self._ready = [], {}
+        self._delayed = []
+        self._ready = {}
         self._queued_at.clear()
         self._retrying.clear()
         for oid, job in self._objects.all(JobState):

@@ -70,7 +70,8 @@ class HttpBudgets:
     def charge(self, request: PendingRequest, now: float) -> None:
         """Charge the size of a request's stored answer to its sender's budgets."""
         slot = slot_of_request(request)
-        budgets, size = self._admitted.pop(slot, []), self._answers.size(slot)
+        budgets = self._admitted.pop(slot, [])
+        size = self._answers.size(slot)
         if not size:  # no answer was stored
             return
         for budget in budgets:
@@ -89,7 +90,8 @@ class HttpBudgets:
 
 def _budgets(caller: Caller, address: str, kept_s: int) -> list[Budget]:
     """The budgets of a sender for answers that are kept this long."""
-    budgets, has_role = list[Budget](), bool(caller.user and caller.roles)
+    budgets: list[Budget] = []
+    has_role = bool(caller.user and caller.roles)
     if caller.user:
         slot = slot_of(partition_of(caller.user), f"budget/{caller.user}/{kept_s}")
         budgets.append(Budget((caller.user, kept_s), ROLE_BYTES if has_role else USER_BYTES, slot))

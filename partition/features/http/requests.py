@@ -194,7 +194,8 @@ class HttpRequests:
         """Return the route, None for a method call, or a response. Raises ClientError for an unknown path."""
         if http_call.call:
             return None
-        routes, path = self._core.plugins.http_routes, path_of(http_call.target)
+        routes = self._core.plugins.http_routes
+        path = path_of(http_call.target)
         route = routes.get((http_call.method, path))
         if route is None:
             others = ", ".join(sorted(method for method, other in routes if other == path))
@@ -208,7 +209,8 @@ class HttpRequests:
         self, http_call: HttpCall, sent: TrackedRequest, route: HttpRoute | None, source: RequestSource
     ) -> tuple[Key, Target]:
         """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
-        core, selection = self._core, dict[str, Any]()
+        core = self._core
+        selection: dict[str, Any] = {}
         if route is not None:
             selection = select(core, route.choose, sent)
         elif KEY_HEADER in http_call.headers:
@@ -286,7 +288,8 @@ class HttpRequests:
         slot: Slot,
         caller: Caller,
     ) -> Outcome:
-        dispatcher, executor = self._core.dispatcher, self._core.executor
+        dispatcher = self._core.dispatcher
+        executor = self._core.executor
         if route is None:
             return call_user_method(
                 self._core.outcomes, http_call.call, http_call.arguments, caller, self._core.turn.now

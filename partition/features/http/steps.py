@@ -55,7 +55,8 @@ class HttpSteps:
 
     def resume(self, request: PendingRequest) -> bool:
         """Continue an earlier attempt that has failed; False if the request must run from the start."""
-        core, stored = self._core, self._stored(request)
+        core = self._core
+        stored = self._stored(request)
         if stored is None or (progress := stored.progress) is None:
             return False
         core.calls.discard(progress.parked)
@@ -65,7 +66,8 @@ class HttpSteps:
         self._answers.begin(request)
         self._answers.write(request, None, replace(progress, parked=0))
         self._webhooks.continues(request)
-        awaited, caller = progress.awaited, progress.caller
+        awaited = progress.awaited
+        caller = progress.caller
         if progress.result is None:  # the awaited call has failed, so repeat it
             core.outcomes.apply_effects(Outcome(effects=[awaited.effect()]), caller, request)
         else:  # the call has committed, so repeat only its `then`

@@ -91,7 +91,9 @@ def with_request(function: Callable[..., Any], webhook: Webhook) -> Callable[...
     """Return a handler that passes a stored request on. Only a running handler can read the secrets."""
 
     def run(*arguments: Any) -> Any:
-        target, body, headers = webhook.target, webhook.body, webhook.headers
+        target = webhook.target
+        body = webhook.body
+        headers = webhook.headers
         for name in webhook.secrets:
             for each in _spellings(name, _present_value(name)):
                 target, body, headers = _replaced(target, body, headers, each.placeholder, each.value)

@@ -41,7 +41,8 @@ class HttpUsers:
 
     def authenticate(self, login: LoginRequest) -> tuple[Caller, Message]:
         """A token's caller and claims; ClientError if the login would be refused. Creates no user."""
-        name, user = login.user, named_id(USER, login.user)
+        name = login.user
+        user = named_id(USER, login.user)
         grant, error = self._sessions.logins.authenticate(user, name, login)
         if error is not None and error.error == "bad_argument":  # such as a password in place of a token
             raise ClientError("unauthorized", error.reason)
@@ -78,7 +79,8 @@ class HttpUsers:
         """Handle a failed request. `is_resumable` means that a retry will need the user's object."""
         if not request.new_user:
             return
-        core, new = self._core, self._new.get(caller.user)
+        core = self._core
+        new = self._new.get(caller.user)
         if new is not None and new.requests > 1 and not is_resumable:
             new.requests -= 1  # a concurrent request still needs the object, and decides when it ends
             return

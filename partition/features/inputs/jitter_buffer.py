@@ -87,7 +87,8 @@ class JitterBuffer:
 
         A dropped step is only acknowledged.
         """
-        count, dropped = self._earn(now), 0
+        count = self._earn(now)
+        dropped = 0
         if count:  # with fewer steps than ticks, one that waits between its ticks is not spare
             spare = max(self.steps - count, 0)
             dropped = self._review(spare, now)
@@ -98,7 +99,8 @@ class JitterBuffer:
             self._excess = max(self._excess - extra, 0)
             self._min_spare = min(self._min_spare, spare - extra)
             count += extra
-        due, remaining = [], dropped + count
+        due = []
+        remaining = dropped + count
         while self.inputs and (remaining or not _is_step(self.inputs[0])):
             buffered = self.pop()
             if _is_step(buffered):
@@ -110,8 +112,10 @@ class JitterBuffer:
 
     def _earn(self, now: float) -> int:
         """Return how many steps are due at the regular rate, and credit those that have not arrived."""
-        tick, max_credit = self._tick_at(now), STEP_CREDIT_S * self._step_hz
-        ticks, self._tick = max(tick - self._tick, 0), tick
+        tick = self._tick_at(now)
+        max_credit = STEP_CREDIT_S * self._step_hz
+        ticks = max(tick - self._tick, 0)
+        self._tick = tick
         earned = min(ticks * self._period_s * self._step_hz, max(max_credit, self._period_s * self._step_hz))
         self._due += earned
         count = int(self._due + 1e-6)
@@ -123,16 +127,19 @@ class JitterBuffer:
 
     def _review(self, spare: int, now: float) -> int:
         """Find the steps that have been spare for REVIEW_S, and return how many of them to drop."""
-        self._min_spare, self._excess = min(self._min_spare, spare), min(self._excess, spare)
+        self._min_spare = min(self._min_spare, spare)
+        self._excess = min(self._excess, spare)
         if not self._min_spare:
-            self._spare_since, self._min_spare = now, spare
+            self._spare_since = now
+            self._min_spare = spare
         if now - self._spare_since < REVIEW_S:
             return 0
         # One more step is kept if CLOCK_DRIFT soon pays for it, which spares the player a correction.
         expected_credit = min(2 * REVIEW_S * self._step_hz * CLOCK_DRIFT, 1)
         self._excess = min(self._min_spare, int(self._missed + expected_credit))
         dropped = self._min_spare - self._excess
-        self._spare_since, self._min_spare = now, spare - dropped
+        self._spare_since = now
+        self._min_spare = spare - dropped
         return dropped
 
 

@@ -52,7 +52,10 @@ class InputQueue(Struct, eq=False):
         """Keep this part of each user's inputs to each method, rounded up. Returns how many were dropped."""
         counts = Counter((step.caller.user, step.method.name) for step in self.steps)
         excess = {key: count - ceil(count * part) for key, count in counts.items()}
-        steps, self.steps, self._counts, self._counted = self.steps, [], {}, 0
+        steps = self.steps
+        self.steps = []
+        self._counts = {}
+        self._counted = 0
         for step in steps:
             if excess[key := (step.caller.user, step.method.name)]:
                 excess[key] -= 1

@@ -55,12 +55,14 @@ class InputRuns:
             is_buffered = self._buffer(room, viewer, step, number)
             if is_buffered:
                 return False
-        queue, runs_now = room.inputs, False
+        queue = room.inputs
+        runs_now = False
         if queue is None:
             queue = room.inputs = InputQueue(self._turn.now, room.departures)
             runs_now = self._schedule.next_room_tick(room.kind) - queue.since > MAX_INPUT_DELAY_S
             if runs_now and (self.defers or self.deferred.names):
-                self.deferred.names[room.name], runs_now = None, False
+                self.deferred.names[room.name] = None
+                runs_now = False
         if number:
             queue.acks[viewer.binding] = number
         if step is not None:
@@ -166,16 +168,20 @@ class InputRuns:
         Each attempt covers the steps from the index `first` to before `end`, and may stop earlier. Steps
         before the index `alone_until` get a transaction each.
         """
-        dispatcher, steps, departures = self._dispatcher, queue.steps, queue.departures
+        dispatcher = self._dispatcher
+        steps = queue.steps
+        departures = queue.departures
         if tick is not None:
             steps.append(tick)
         first, end, alone_until = 0, len(steps), 0
-        budgets, began = self.budgets, dispatcher.clock()
+        budgets = self.budgets
+        began = dispatcher.clock()
         until, expensive_s = (inf, inf) if budgets is None else (began + MAX_RUN_S, EXPENSIVE_S)
         must_filter = budgets is not None and began < budgets.behind_until
         while True:
             if must_filter or departures != room.departures:
-                steps, departures = self._still_to_run(room, steps[first:], tick, until), room.departures
+                steps = self._still_to_run(room, steps[first:], tick, until)
+                departures = room.departures
                 alone_until = max(alone_until - first, 0)
                 first, end = 0, len(steps)
             if first == len(steps) or steps[first] is tick:
@@ -186,7 +192,8 @@ class InputRuns:
             outcome = self._outcomes.executor.execute_now(
                 Invocation(policies.ROOM_INPUT, step.method, room.object, step.caller, batch=batch)
             )
-            last, step = batch.last, steps[batch.last]
+            last = batch.last
+            step = steps[batch.last]
             if not batch.rolled_back or last == first:
                 self._outcomes.apply(outcome, step.caller)
                 if step is tick:
@@ -217,7 +224,8 @@ class InputRuns:
     def _still_to_run(self, room: Room, steps: list[Step], tick: Step | None, until: float) -> list[Step]:
         """Filter out the steps of sessions that have left, and those that are over budget."""
         steps = [step for step in steps if step is tick or step.caller.session in room.viewers]
-        budgets, now = self.budgets, self._dispatcher.clock()
+        budgets = self.budgets
+        now = self._dispatcher.clock()
         if budgets is None:
             return steps
         remaining = [

@@ -90,7 +90,8 @@ class Deadlines:
     def extend(self, oid: int, since: float, seconds: float) -> None:
         """Add `seconds` to those of a room's deadlines and timers that had not passed at `since`."""
         try:
-            room, kind = self._store.live(oid), self._kind_of(oid)
+            room = self._store.live(oid)
+            kind = self._kind_of(oid)
         except (PluginLoadError, DamagedObject):
             room = kind = None  # each callback on the object fails with the reason
         if room is not None and kind is not None:

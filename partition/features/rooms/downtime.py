@@ -74,7 +74,8 @@ class Downtime:
         """The gateways that are connected to this worker."""
         self._waiting: set[int] = set()
         """The objects of the rooms that are still paused."""
-        self._polled_at, self._grace_ends = 0.0, 0.0
+        self._polled_at = 0.0
+        self._grace_ends = 0.0
         self._was_restart = False
 
     def load(self) -> None:
@@ -187,7 +188,8 @@ class Downtime:
 
         If the clock was set back, the outage is negative, and deadlines keep their remaining time too.
         """
-        stored, now = self._stored, self._turn.now
+        stored = self._stored
+        now = self._turn.now
         if stored is None:
             self._continue_maintenance()
             return
@@ -197,10 +199,8 @@ class Downtime:
         self._add_outage(since, for_all=stored.outages is not None)
         if since != now:
             self._was_restart = abs(now - since) > RESTART_S
-            self._waiting, self._grace_ends = (
-                {room.object for room in self._occupied()},
-                now + RECONNECT_GRACE_S,
-            )
+            self._waiting = {room.object for room in self._occupied()}
+            self._grace_ends = now + RECONNECT_GRACE_S
         self.record_time()
 
     def _was_kept_current(self, stored: StoredTime) -> bool:

@@ -65,7 +65,8 @@ class Joins:
         if is_watch_room(join.room):
             self._watch_object(join)
             return
-        room, kind = self._rooms.get(join.room), self._outcomes.plugins.room_kind(join.room)
+        room = self._rooms.get(join.room)
+        kind = self._outcomes.plugins.room_kind(join.room)
         if refusal := self._guests.refusal(room, kind, join):
             self._refuse(room, join, refusal)
             return
@@ -182,7 +183,8 @@ class Joins:
         }
         fields = kind.kind.fields
         with self._members.attendance.joining(join, secret) as member:
-            method, oid = kind.create if room is None else kind.join, room_object_id(join.room)
+            method = kind.create if room is None else kind.join
+            oid = room_object_id(join.room)
             invocation = Invocation(policies.ROOM_JOIN, method, oid, join.caller, arguments, (member,))
             invocation.named = join.room if room is None else ""
             invocation.values = {name: fields[name].from_stored(value) for name, value in join.by.items()}
@@ -285,7 +287,8 @@ class Joins:
         self._outcomes.apply_images(outcome)
         if kind.kind is not None:
             self._outcomes.save_transients(room_object_id(join.room))
-        is_new, was_online = join.user not in room.users, room.is_online(join.user)
+        is_new = join.user not in room.users
+        was_online = room.is_online(join.user)
         former_profile = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)
         viewer = self._rooms.add(

@@ -219,10 +219,8 @@ class Members:
 
     def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
         """Refuse a party that fits into no room of the kind, and return whether it was refused."""
-        seats, count = (
-            self._outcomes.plugins.room_kind(effect.room).declared.max_members,
-            1 + len(effect.others),
-        )
+        seats = self._outcomes.plugins.room_kind(effect.room).declared.max_members
+        count = 1 + len(effect.others)
         if seats is None or count <= seats:
             return False
         reason = f"{effect.room}: the party has {count} users, and only {seats} fit into a room"
@@ -288,7 +286,8 @@ class Members:
     def leave(self, room: Room, viewer: Viewer, reason: str = "") -> None:
         """Remove one session. A `reason` means that the client did not ask to leave, and is notified."""
         self._turn.send_postponed()  # a newcomer must get its initial state before it is removed
-        user, was_online = viewer.user, room.is_online(viewer.user)
+        user = viewer.user
+        was_online = room.is_online(viewer.user)
         self._rooms.remove(room, viewer)
         if reason:
             self.notify_left(room.name, viewer.binding, reason)
@@ -341,7 +340,8 @@ class Members:
             return
         if room.started or room.closing:
             return
-        declared, now = kind.declared, self._turn.now
+        declared = kind.declared
+        now = self._turn.now
         if is_first:
             room.start_at = now + (declared.wait_s or 0.0)
             if declared.wait_s:

@@ -82,7 +82,8 @@ class Resumes:
 
     def _replay(self, room: Room, viewer: Viewer, seen: int) -> None:
         """Send the events after `seen`, and `room.gap` for those that are no longer available."""
-        first, newest = viewer.since or 0, room.history.last
+        first = viewer.since or 0
+        newest = room.history.last
         if seen > newest:
             # The client saw a deleted room of the same name, and must restart its count.
             self._send(viewer.binding, {"msg": "room.anew", "room": room.name, "seq": first})

@@ -122,7 +122,8 @@ class RoomRegistry:
                 if record is None or is_dormant(record):
                     continue  # the room is damaged, and starts over
                 by_oid[stored.room] = self._rooms[record.name] = self._restore(stored.room, record)
-            viewer, room = stored.viewer(oid), by_oid[stored.room]
+            viewer = stored.viewer(oid)
+            room = by_oid[stored.room]
             room.add(viewer)
             if room.kind:
                 self._by_object[room.object] = room.name
@@ -240,7 +241,8 @@ class RoomRegistry:
         first_since, first = stored[0] if stored else (inf, "")
         name, since = next(iter(self._empty[kind].items()), ("", inf))
         if first_since <= since:
-            name, since = first, first_since
+            name = first
+            since = first_since
         return name, since + self._stops.seconds_since(since)
 
     def _is_still_empty(self, since: float, name: str) -> bool:
@@ -327,7 +329,8 @@ class RoomRegistry:
             record = self._objects.get(stored["room"], StoredRoom) if stored is not None else None
             if stored is None or record is None or (room := self.get(record.name)) is None:
                 continue
-            body, sender = stored["body"], pack({"from": room.shown(user.name)})[1:]
+            body = stored["body"]
+            sender = pack({"from": room.shown(user.name)})[1:]
             if sender in body or (user.is_distinctive and user.is_named_in(body)):
                 empty: Message = {"msg": "room.message", "room": room.name, "seq": stored["seq"], "from": ""}
                 room.history.overwrite(stored["seq"], pack({**empty, "erased": True}))

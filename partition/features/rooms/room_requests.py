@@ -76,7 +76,8 @@ class RoomRequests:
         # A newcomer must get its initial state first, and then this event as a live one.
         self._turn.send_postponed()
         self._rooms.touch(room)
-        seq, sender = room.history.last + 1, room.shown(send.sender)
+        seq = room.history.last + 1
+        sender = room.shown(send.sender)
         body = pack({"msg": "room.message", "room": room.name, "seq": seq, "from": sender, **send.fields})
         room.history.add(body)
         for gateway, connections in room.connections().items():

@@ -71,7 +71,8 @@ class RoomSearch:
             # the plugin has changed since the join was sent
             self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))
             return
-        search, refused = self._modify(find.search), find.join.refused
+        search = self._modify(find.search)
+        refused = find.join.refused
         open_rooms = self._with_seats(search, 1 + len(find.join.party))
         open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < MAX_REFUSALS else 0)
         name = next((room for room in open_rooms if room not in refused), "")

@@ -109,7 +109,8 @@ class Seats:
         Returns when the reservations expire, or 0 if none were made.
         """
         self.forget(room, join.user)
-        party, max_members = self._without_seat(room, join), kind.declared.max_members
+        party = self._without_seat(room, join)
+        max_members = kind.declared.max_members
         if max_members is not None:
             party = party[: max(0, max_members - self.taken(room))]
         if not party:

@@ -25,7 +25,10 @@ class RoomServices:
     def __init__(
         self, core: Core, inputs: InputRuns, shared: SharedState, idle_s: float, secret: Callable[[], str]
     ) -> None:
-        rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
+        rooms = core.rooms
+        outcomes = core.outcomes
+        router = core.router
+        turn = core.turn
         self.members = Members(
             rooms=rooms,
             outcomes=outcomes,

@@ -87,14 +87,16 @@ class DelayedWrites:
             early_s = SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S
             if turn.now < self._due - early_s:
                 return
-            self._started_at, self._has_views_left = turn.now, True
+            self._started_at = turn.now
+            self._has_views_left = True
             self._transients.report_resets()
             self._partitions.extend(self._transients.unsaved)
         if self._has_views_left:
             unused = self._sessions.write_views(OBJECTS_PER_TICK)
             unused = self._rooms.write_views(unused)
             self._has_views_left = not unused
-        saved, turn.is_due = 0, True
+        saved = 0
+        turn.is_due = True
         while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time_left()):
             saved += self._transients.save(self._partitions.popleft(), retry=True)
         self._is_writing = self._has_views_left or bool(self._partitions)

@@ -118,7 +118,8 @@ class PeriodicTasks:
 
     def _run_on(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
         """Run a task on one target, unless its object was deleted or its room emptied since it was queued."""
-        method, oid = every.method, target.oid
+        method = every.method
+        oid = target.oid
         room = None
         if oid is not None:
             if method.room:
@@ -129,14 +130,16 @@ class PeriodicTasks:
                 return
         if room is None and self._has_only_ended_rooms(every, target):
             return
-        name, now = method.name, self._turn.now
+        name = method.name
+        now = self._turn.now
         if target.key:
             dt = now - target.ran_at
         else:  # its first run on this target
             dt = min(dt, every.period_s)
             where = () if oid is None else (format_oid(oid),)
             target.key = key_of("every", name, *where, method.plugin, method.version)
-        key, target.ran_at = target.key, now
+        key = target.key
+        target.ran_at = now
         may_run, has_run = guard.allows(key, name, method.plugin, method.version), False
         if room is not None and self._is_paused(room):
             may_run = False
@@ -169,7 +172,10 @@ class PeriodicTasks:
 
     def _run_alone(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
         """Run a task in a transaction of its own, unless it is paused after a timeout."""
-        name, partition, oid, schedule = every.method.name, target.partition, target.oid, self._schedule
+        name = every.method.name
+        partition = target.partition
+        oid = target.oid
+        schedule = self._schedule
         has_timed_out = schedule.has_timed_out(name, partition, oid)
         if has_timed_out and schedule.is_paused((name, partition, oid), self._turn.now):
             return

@@ -40,7 +40,9 @@ class Scheduler:
         searches: Searches,
         replayer: Replayer,
     ) -> None:
-        outcomes, router, turn = core.outcomes, core.router, core.turn
+        outcomes = core.outcomes
+        router = core.router
+        turn = core.turn
         self.sweeps = Sweeps(
             core.number, core.objects, core.calls, outcomes, router, turn, core.host.unarchived_bytes
         )

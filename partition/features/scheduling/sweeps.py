@@ -223,9 +223,11 @@ class Sweeps:
 
     def _next_target(self, oid: int) -> int | None:
         """Return a sweep's next object, or None if this group has no more."""
-        sweep, known = self._running[oid], self._next.setdefault(oid, deque())
+        sweep = self._running[oid]
+        known = self._next.setdefault(oid, deque())
         if not known:
-            plugins, store = self._outcomes.plugins, self._outcomes.dispatcher.store
+            plugins = self._outcomes.plugins
+            store = self._outcomes.dispatcher.store
             # User objects created before a plugin declared their kind still have the built-in kind.
             kinds = {sweep.kind, USER} if sweep.kind == plugins.user_kind else {sweep.kind}
             oids = {image.oid for kind in kinds for image in store.page(kind, sweep.after, PAGE)}
@@ -245,7 +247,8 @@ class Sweeps:
 
     def _run_on(self, oid: int, target: int, guard: CrashGuard) -> None:
         """Run the method on one object, unless it was deleted meanwhile."""
-        sweep, dispatcher = self._running[oid], self._outcomes.dispatcher
+        sweep = self._running[oid]
+        dispatcher = self._outcomes.dispatcher
         method = self._outcomes.plugins.internals[sweep.method]
         image = dispatcher.store.image(target)
         is_here, is_away = image is not None, sweep.by_home and locator_id(target) in dispatcher.store

@@ -79,14 +79,16 @@ class Responder:
 
     def step(self) -> None:
         """Continue the answer that has had the least time, so that expensive ones do not delay cheap ones."""
-        answer, clock = min(self.running.values(), key=attrgetter("used_s")), self._core.host.stopwatch
+        answer = min(self.running.values(), key=attrgetter("used_s"))
+        clock = self._core.host.stopwatch
         started = clock()
         if self._core.turn.world_time >= answer.deadline or next(answer.steps, "finished"):
             del self.running[answer.question.origin, answer.question.first]
         answer.used_s += clock() - started
 
     def _answer(self, question: SearchPartitions) -> Iterator[None]:
-        search, matches = question.search, Matches(question.origin, question.first, question.last)
+        search = question.search
+        matches = Matches(question.origin, question.first, question.last)
         kind = self._core.dispatcher.plugins.kinds.by_name.get(search.kind)
         paths = {path for entry in kind.search for path in entry} if kind is not None else set()
         if kind is not None and paths.issuperset(search.selection.paths) and hasattr(kind.cls, search.show):
@@ -102,7 +104,8 @@ class Responder:
     def _find(
         self, question: SearchPartitions, kind: Kind, matches: Matches
     ) -> Generator[None, None, Matches]:
-        search, index = question.search, self._store.search_index(kind)
+        search = question.search
+        index = self._store.search_index(kind)
         if not index.collections.isdisjoint(
             search.selection.ranges
         ):  # single values in the searcher's version
@@ -112,7 +115,8 @@ class Responder:
                 raise memory.refusal(f"the search index of the kind {kind.name}")
             index.build(BUILD_STEP_OBJECTS)
             yield
-        show, partitions = self._method(kind, search.show), range(question.first, question.last + 1)
+        show = self._method(kind, search.show)
+        partitions = range(question.first, question.last + 1)
         rows: list[tuple[bytes, bytes]] = []
         size = batches = 0
         has_more = False

@@ -84,7 +84,8 @@ class Searches:
         self._start(oid, stored)
 
     def _start(self, oid: int, stored: StoredSearch) -> None:
-        groups, deadline = self._core.router.groups, self._core.turn.world_time + SEARCH_TIMEOUT_S
+        groups = self._core.router.groups
+        deadline = self._core.turn.world_time + SEARCH_TIMEOUT_S
         self._running[oid] = _Progress(stored, deadline, dict(map(groups.partitions, groups)))
         self._due = 0.0
 
@@ -120,7 +121,8 @@ class Searches:
             self._cursors.request_key(oid)
             return
         # `show` only reads, so it is no part of the caller's action or HTTP request.
-        search, caller = progress.stored.search, replace(progress.stored.caller, action=b"", http=False)
+        search = progress.stored.search
+        caller = replace(progress.stored.caller, action=b"", http=False)
         try:
             if search.after:
                 search = replace(search, selection=search.selection.after(self._cursors.decrypt(search)))
@@ -161,7 +163,8 @@ class Searches:
 
     def _merge(self, oid: int, progress: _Progress) -> None:
         """Return the page, or ask again in the groups that have held back a match which belongs on it."""
-        search, answers = progress.stored.search, progress.answers
+        search = progress.stored.search
+        answers = progress.answers
         held_back = {each.stopped_at: each for each in answers if each.stopped_at}
         rows = [row for each in answers for row in each.rows] + [(key, b"") for key in held_back]
         page = _first_page(rows, search)
@@ -178,7 +181,8 @@ class Searches:
         self._finish(oid, {"items": [unpack(packed)["item"] for _, packed in page], "next": cursor})
 
     def _finish(self, oid: int, page: Message | None, error: Refusal | None = None) -> None:
-        stored, router = self._running.pop(oid).stored, self._core.router
+        stored = self._running.pop(oid).stored
+        router = self._core.router
         self._core.objects.delete(oid, StoredSearch.KIND)
         # The key names the search, because any group's answer can be the one that runs its `then`.
         crashes = guarded(self._core.host.crash_guard, key_of("searched", str(oid)), "a search's `then`")

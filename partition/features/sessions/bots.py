@@ -67,7 +67,8 @@ class Bots:
     # --- in the bot's group ---
 
     def _on_act(self, act: ActAsBot) -> None:
-        session, room = self._find(act.name, act.plugin), act.room
+        session = self._find(act.name, act.plugin)
+        room = act.room
         if act.act == JOIN:
             session = session or self._open(act.name, act.plugin)
             if session is not None:
@@ -96,7 +97,8 @@ class Bots:
             self._outcomes.dispatcher.report_unheard("room.join", session.user, caller, error)
 
     def _on_update(self, update: UpdateAsBot) -> None:
-        session, room = self._find(update.name, update.plugin), update.room
+        session = self._find(update.name, update.plugin)
+        room = update.room
         if session is not None and room in session.rooms:
             sent = Update(
                 room=room,

@@ -218,7 +218,8 @@ def room_join(
         # A world has no history, but every library asks for all of it when it rejoins its rooms.
         is_rejoin = "claim" in fields or history == ROOM_HISTORY
         rejoin = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
-        chunks, floors = _flag(fields, "chunks"), bool(_flag(fields, "floors"))
+        chunks = _flag(fields, "chunks")
+        floors = bool(_flag(fields, "floors"))
         services.players.join(session, world, request, rejoin, chunks, floors)
         return None
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
@@ -289,7 +290,8 @@ def room_update(
 ) -> Message:
     """Set a volatile value."""
     _refuse_unknown(fields)
-    room, key = _room(session, fields), fields.get("key")
+    room = _room(session, fields)
+    key = fields.get("key")
     if not isinstance(key, str) or not 0 < len(key) <= KEY_CHARS:
         raise ClientError("bad_argument", f"key: must be a name of 1 to {KEY_CHARS} characters")
     _require_member(session, room)

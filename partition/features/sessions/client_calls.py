@@ -75,7 +75,8 @@ class ClientCalls:
     def is_repeated(self, gateway: int, connection: int, sequence: int, body: bytes) -> bool:
         """Whether this call has run or is in progress, so that it will not run again."""
         core = self._core
-        session, request_id = core.sessions.at(gateway, connection), unpack_trusted(body).get("id")
+        session = core.sessions.at(gateway, connection)
+        request_id = unpack_trusted(body).get("id")
         source = gateway, connection, sequence
         key = request_key(request_id, source)
         return session is not None and session.replies.find(key, source) is not None
@@ -88,8 +89,10 @@ class ClientCalls:
         if self._held.calls and (gateway, connection) in self._held.calls:
             self._held.hold((gateway, connection), sequence, body)
             return
-        session, message = core.sessions.at(gateway, connection), unpack_trusted(body)
-        msg, request_id = str(message["msg"]), message.get("id")
+        session = core.sessions.at(gateway, connection)
+        message = unpack_trusted(body)
+        msg = str(message["msg"])
+        request_id = message.get("id")
         if session is None:
             # Either the client has no session, or it has sent this behind a resume that awaits confirmation.
             # In that case, the gateway resends the call with the confirmation.
@@ -220,7 +223,8 @@ def memory_refusal(core: Core, session: Session, msg: str, size: int) -> MemoryL
     A transaction checks the objects that it writes. Replies and the events of `room.send` are stored outside
     transactions, so they are checked here, before the request runs.
     """
-    memory, stored = core.dispatcher.memory, core.store.size
+    memory = core.dispatcher.memory
+    stored = core.store.size
     if memory is None or memory.has_room(stored) or msg in ALWAYS_ALLOWED:
         return None
     try:

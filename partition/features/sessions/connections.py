@@ -126,7 +126,8 @@ class Connections:
             return
         session, former = resumed
         self._shared.user_states.hold_changes(binding)
-        session.address, session.has_address = address_in(body), True
+        session.address = address_in(body)
+        session.has_address = True
         if former is not None:
             close(self._turn, *former, CloseCode.REPLACED, "replaced")
         size_before = self._turn.size
@@ -172,7 +173,8 @@ class Connections:
             return
         session = self._sessions.rebind(oid, digest, binding)
         if session is not None:
-            session.address, session.has_address = address_in(body), True
+            session.address = address_in(body)
+            session.has_address = True
             self._replay_direct(session, body)
         else:
             close(self._turn, *binding, CloseCode.SESSION_EXPIRED, "session_expired")

@@ -186,7 +186,8 @@ class Erasures:
 
         `by` is the name of an operator, and `source` what the ledger shows.
         """
-        user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
+        user = named_id(USER, name)
+        dispatcher = self._outcomes.dispatcher
         if user in self._locked_out:
             return
         oid = self._objects.allocate(partition_of(user))
@@ -272,10 +273,8 @@ class Erasures:
         record = self._records[oid]
         cause = operator(record.operator) if record.operator else SYSTEM_CALLER
         caller = replace(cause, action=record.action)
-        user, again = (
-            named_id(USER, record.name),
-            _Continue((Erasure, oid), partial(self._erase_objects, oid)),
-        )
+        user = named_id(USER, record.name)
+        again = _Continue((Erasure, oid), partial(self._erase_objects, oid))
         if self._outcomes.executor.wait_if_lent(user, again):
             self._await_loan(oid, user)
             return
@@ -329,7 +328,8 @@ class Erasures:
         self._problems[oid] = f"a transaction has borrowed object {format_oid(lent)}; see `cs-cluster status`"
 
     def _delete_user_object(self, name: str, caller: Caller) -> ClientError | None:
-        user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
+        user = named_id(USER, name)
+        dispatcher = self._outcomes.dispatcher
         self._roles.forget(user)
         if user not in dispatcher.store:
             return None
@@ -345,7 +345,8 @@ class Erasures:
 
         Returns the names of those that must run again, and a lent object that one of them needs, or 0.
         """
-        failed, lent = [], 0
+        failed = []
+        lent = 0
         for method in self._outcomes.plugins.deletions:
             if method.name not in record.handlers:
                 continue

@@ -42,7 +42,8 @@ class HeldCalls:
 
     def mentions(self, binding: Binding, room: str) -> bool:
         """Whether a waiting call of this connection may be about this room, and behind a join."""
-        name, calls = room.encode(), self.calls.get(binding)
+        name = room.encode()
+        calls = self.calls.get(binding)
         return calls is not None and b"room.join" in calls[0][1] and any(name in body for _, body in calls)
 
     def drop(self, binding: Binding) -> None:

@@ -134,7 +134,8 @@ class Memberships:
 
     def _limit_matches(self, session: Session, room: str, kind: RoomKind) -> None:
         """ClientError if the user already keeps too many rooms of this kind ticking."""
-        sessions, prefix = self._sessions.of_user(session.user), f"{kind.name}:"
+        sessions = self._sessions.of_user(session.user)
+        prefix = f"{kind.name}:"
         rooms = {name for other in sessions for name in other.rooms if name.startswith(prefix)}
         searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
         if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
@@ -274,7 +275,8 @@ class Memberships:
                     self._outcomes.replies.reply(request, {}, durable=True)
                 return
             # The client may have left by kind, before it learned which room its search had found.
-            removed, matches = True, [name for name in session.rooms if name.startswith(f"{room}:")]
+            removed = True
+            matches = [name for name in session.rooms if name.startswith(f"{room}:")]
             if not matches:
                 raise ClientError("not_found", f"not a member of {room}")
             room = max(matches, key=session.rooms.__getitem__)
@@ -344,7 +346,8 @@ class Memberships:
 
     def rooms_tracking_presence(self, session: Session) -> list[str]:
         """Return the session's rooms that track whether it is connected: worlds and those with an object."""
-        kind_of, worlds = self._outcomes.plugins.room_kind, self._outcomes.plugins.worlds
+        kind_of = self._outcomes.plugins.room_kind
+        worlds = self._outcomes.plugins.worlds
         return sorted(room for room in session.rooms if kind_of(room).kind is not None or room in worlds)
 
     def resume(self, session: Session, seen: dict[str, int] | None) -> None:
@@ -414,12 +417,14 @@ class Memberships:
 
     def _join_all(self, sessions: list[Session], move: Move) -> None:
         """Join these sessions of a user. The first one carries the party and the continuation."""
-        party, continuation = move.party, move.continuation
+        party = move.party
+        continuation = move.continuation
         for session in sorted(sessions, key=lambda other: other.binding is None):
             if session.may_join(move.room):
                 try:
                     self.join(session, move.room, None, move.fields, party=party, continuation=continuation)
-                    party, continuation = [], 0
+                    party = []
+                    continuation = 0
                 except ClientError as error:
                     if continuation:
                         self._return(continuation, error)

@@ -37,12 +37,14 @@ class People:
 
     def is_online(self, user: int) -> bool:
         """Whether a client of a user of this group is connected."""
-        sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
+        sessions = self._sessions.of_user(user)
+        leaving = self._sessions.leaving
         return any(session.binding is not None and session is not leaving for session in sessions)
 
     def is_present(self, user: int) -> bool:
         """Whether a user of this group has a client that no hook has reported as gone."""
-        sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
+        sessions = self._sessions.of_user(user)
+        leaving = self._sessions.leaving
         return any(not (session.lost or session.bot or session is leaving) for session in sessions)
 
     def is_reachable(self, user: int) -> bool:
@@ -93,7 +95,8 @@ class People:
     def request_from(self, address: str, claims: Message | None = None) -> Iterator[None]:
         """Describe the client to callbacks that run without a session: logins, gates and HTTP requests."""
         outer = self._request_address, self._request_claims
-        self._request_address, self._request_claims = address, claims
+        self._request_address = address
+        self._request_claims = claims
         try:
             yield
         finally:

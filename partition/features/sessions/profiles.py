@@ -67,7 +67,8 @@ class Profiles:
 
     def _notify_plugins(self, user: int) -> None:
         """Run the `on_profile` handlers. The user need not be logged in, and may have been deleted."""
-        dispatcher, sessions = self._outcomes.dispatcher, self._sessions.of_user(user)
+        dispatcher = self._outcomes.dispatcher
+        sessions = self._sessions.of_user(user)
         name = dispatcher.user_name(user)
         if not name:
             return
@@ -75,7 +76,8 @@ class Profiles:
         caller = next(map(caller_of_session, sessions), offline)
         profile = self._collect(caller, policies.COPYING_HOOK)
         # A failed hook has stored a former profile, which it would write over this one.
-        retries, hooks = self._outcomes.executor.retries, self._outcomes.plugins.profile_changes
+        retries = self._outcomes.executor.retries
+        hooks = self._outcomes.plugins.profile_changes
         for entry in retries.of_target(user):
             if any(entry.failure.method == method.name for method in hooks):
                 retries.abandon(entry)

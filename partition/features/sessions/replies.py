@@ -60,7 +60,8 @@ class ReplySender:
         """
         if error is not None:
             self._rejections.count(request.msg, request.session, error)
-        body, later = request.pack(fields, error), error is not None and error.error in NOT_NOW
+        body = request.pack(fields, error)
+        later = error is not None and error.error in NOT_NOW
         if self._sessions.get(request.session) is None and not self._router.is_local(request.session):
             self.send(request.source, body)
             self._router.send(request.session, Answered(request, body, later))

@@ -157,7 +157,8 @@ class ReplyCache:
         lacks. Spared entries older than the evicted one move to the end. If the client lacks every reply, the
         oldest reply is evicted; if every request is in progress, the oldest request is.
         """
-        replies, moved = self._replies, list[RequestKey]()
+        replies = self._replies
+        moved: list[RequestKey] = []
 
         def oldest_besides(spared: Set[RequestKey]) -> RequestKey | None:
             return next(

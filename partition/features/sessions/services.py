@@ -39,7 +39,10 @@ class SessionServices:
         *,
         login_by_plugin: bool,
     ) -> None:
-        sessions, outcomes, router, turn = core.sessions, core.outcomes, core.router, core.turn
+        sessions = core.sessions
+        outcomes = core.outcomes
+        router = core.router
+        turn = core.turn
         self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
         self.roles = UserRoles(core.objects, sessions)
         profiles = Profiles(sessions, outcomes, router, core.user_hooks)

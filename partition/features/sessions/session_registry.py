@@ -244,21 +244,25 @@ class SessionRegistry:
             replies=replies,
             events=events,
         )
-        session.logged_in, session.roles_until = self.turn.now, roles_until
-        session.claims, session.build = claims or {}, build
+        session.logged_in = self.turn.now
+        session.roles_until = roles_until
+        session.claims = claims or {}
+        session.build = build
         self._add(session)
         self._write(session)
         return session
 
     def logged_in_again(self, session: Session, claims: Message) -> None:
         """Record a repeated login, which resets the session's age."""
-        session.logged_in, session.claims = self.turn.now, claims
+        session.logged_in = self.turn.now
+        session.claims = claims
         self._by_login.move_to_end(session.oid)
         self._write(session)
 
     def set_roles(self, session: Session, roles: frozenset[str], until: float) -> None:
         """Replace the roles from the session's login. `until` is when their token expires."""
-        session.roles, session.roles_until = roles, until
+        session.roles = roles
+        session.roles_until = until
         self._write(session)
 
     def open_bot(self, user: int, name: str, plugin: str, roles: frozenset[str]) -> Session:

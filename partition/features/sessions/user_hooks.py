@@ -63,7 +63,8 @@ class UserHooks:
 
         Their changes continue the action of the deletion, so that an erasure finds them in the history.
         """
-        cause, store = outcome.caller, self._dispatcher.store
+        cause = outcome.caller
+        store = self._dispatcher.store
         caller = replace(SYSTEM_CALLER, action=cause.action, depth=cause.depth) if cause else SYSTEM_CALLER
         users, store.deleted_users = store.deleted_users, []
         for user, stored in users:

@@ -60,7 +60,9 @@ class CompactForm:
         self.is_full = False
 
     def _map(self, values: dict[str, Any]) -> dict[int, Any]:
-        numbers, used, compact = self.numbers, self._used, {}
+        numbers = self.numbers
+        used = self._used
+        compact = {}
         for name, value in values.items():
             try:
                 number = numbers[name]

@@ -42,7 +42,8 @@ def present(kind: Kind, live: Object, entries: Entries | None = None) -> tuple[M
     for name, keys in entries.items():
         value = attributes[name]
         if keys is None or 2 * len(keys) >= len(value):
-            entries[name], values[name] = None, value
+            entries[name] = None
+            values[name] = value
         else:
             # Bypass change tracking, which would record these reads.
             values[name] = {key: dict.__getitem__(value, key) for key in _existing(keys, value)}
@@ -85,7 +86,8 @@ class FastFields:
     def values(self) -> Message:
         """The published state."""
         if self._packed:
-            self._values, self._packed = _unpack(self._packed), b""
+            self._values = _unpack(self._packed)
+            self._packed = b""
         return self._values
 
     def is_current(self, live: Object) -> bool:
@@ -105,7 +107,8 @@ class FastFields:
         if self._newcomers or (self._spatial_fields and (room.has_views or self._is_filtering())):
             stencils.forget()
             return None
-        attributes, values = live.__dict__, {}
+        attributes = live.__dict__
+        values = {}
         for field in self.kind.fast:
             values[field.name] = attributes[field.name]
         packed = pack_record(values)
@@ -126,7 +129,8 @@ class FastFields:
         for name, keys in entries.items():
             published: Any = state[name]
             if keys is None:
-                former[name], state[name] = published, values[name]
+                former[name] = published
+                state[name] = values[name]
             else:
                 former[name] = {key: published.pop(key) for key in _existing(keys, published)}
                 published.update(values[name])

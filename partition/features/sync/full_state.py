@@ -27,7 +27,8 @@ class FullState:
         self._audience = audience
         common = {name: value for name, value in stored.items() if audience.is_common(name)}
         self._limited = {name: value for name, value in stored.items() if name not in common}
-        self._common_count, self._common = len(common), _items(common)
+        self._common_count = len(common)
+        self._common = _items(common)
 
     def message(self, head: Message, room: Room, viewer: Viewer, key: str) -> bytes:
         """Pack `head` and the state that a viewer may see. `key` is the key of its user."""

@@ -31,7 +31,8 @@ def cell_size(radius: float) -> float:
 
 def is_inside(point: Point, view: View) -> bool:
     """Whether a point is in the circle, by the same formula as `Grid.within`."""
-    (px, py), (x, y, radius) = point, view
+    px, py = point
+    x, y, radius = view
     return (px - x) * (px - x) + (py - y) * (py - y) <= radius * radius
 
 
@@ -59,7 +60,8 @@ class Grid(Generic[K]):
 
     def put(self, number: K, point: Point) -> Point | None:
         """Add or move a point, and return its previous position."""
-        former, size = self._points.get(number), self.size
+        former = self._points.get(number)
+        size = self.size
         if former == point:
             return former
         cell = floor(point[0] / size), floor(point[1] / size)
@@ -77,7 +79,9 @@ class Grid(Generic[K]):
     def within(self, view: View) -> set[K]:
         """Return the keys of the points in the circle."""
         x, y, radius = view
-        size, cells, square = self.size, self._cells, radius * radius
+        size = self.size
+        cells = self._cells
+        square = radius * radius
         left, right = floor((x - radius) / size), floor((x + radius) / size)
         low, high = floor((y - radius) / size), floor((y + radius) / size)
         near: Iterable[dict[K, Point] | None] = cells.values()
@@ -94,7 +98,8 @@ class Grid(Generic[K]):
     def resize(self, size: float) -> None:
         """Change the cell size."""
         self.size = size
-        points, self._cells = self._points, {}
+        points = self._points
+        self._cells = {}
         for number, point in points.items():
             self._cells.setdefault(self._cell(point), {})[number] = point
 

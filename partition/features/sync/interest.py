@@ -196,7 +196,9 @@ class InterestTracker(Generic[K]):
             size, centers = max(self._centers.items(), key=lambda item: len(item[1]))
             if len(centers) > 2 * len(self._centers.get(self.grid.size, ())):
                 self.grid.resize(size)  # re-indexing is costly, so it takes a clear majority
-        self._recent, self._recent_grid, position_of = [], None, self.grid.position_of
+        self._recent = []
+        self._recent_grid = None
+        position_of = self.grid.position_of
         if not self._viewers:
             return
         for key in self._touched:
@@ -210,7 +212,8 @@ class InterestTracker(Generic[K]):
 
     def due(self) -> Iterable[int]:
         """The viewers for which this tick may change something."""
-        positions, resting = self._changed_positions, len(self._viewers) - len(self._due)
+        positions = self._changed_positions
+        resting = len(self._viewers) - len(self._due)
         if len(positions) * resting <= MAX_SCANNED_PAIRS:
             return self._scan() if positions else sorted(self._due)
         if len(positions) * len(self._centers) >= resting:
@@ -224,7 +227,9 @@ class InterestTracker(Generic[K]):
         return sorted(self._due.union(*near))
 
     def _scan(self) -> list[int]:
-        due, positions, sessions = self._due, self._changed_positions, []
+        due = self._due
+        positions = self._changed_positions
+        sessions = []
         for session, viewer in self._viewers.items():
             if session in due or viewer.view is None:
                 sessions.append(session)
@@ -239,7 +244,8 @@ class InterestTracker(Generic[K]):
 
     def take_delta(self, session: int) -> ViewDelta[K]:
         """Compute this tick's delta for a viewer, and record it as sent."""
-        viewer, touched = self._viewers[session], self._touched
+        viewer = self._viewers[session]
+        touched = self._touched
         had = viewer.had
         if viewer.view is None:
             assert had is not None
@@ -262,14 +268,16 @@ class InterestTracker(Generic[K]):
                 key for key, (px, py) in self._recent if (px - x) * (px - x) + (py - y) * (py - y) <= square
             }
         left = (had & touched) - near
-        entered, changed = near - had, near & had
+        entered = near - had
+        changed = near & had
         had -= left
         had |= entered
         return ViewDelta(entered, left, changed)
 
     def end(self) -> None:
         """Finish the tick, and stop tracking the viewers that see everything again."""
-        self._touched, self._changed_positions = set(), []
+        self._touched = set()
+        self._changed_positions = []
         due, self._due = self._due, set()
         for session in due:
             if self._viewers[session].view is None:

@@ -133,7 +133,9 @@ class Publishing:
         due = {rate for rate, slot in slots.items() if self._slots.get(rate) != slot}
         if not due:
             return False
-        self._slots, self._begun_at, self._took_s = slots, now, 0.0
+        self._slots = slots
+        self._begun_at = now
+        self._took_s = 0.0
         self._next_slot_at = min((slot + 1) / rate for rate, slot in slots.items())
 
         def is_due(room: Room) -> bool:

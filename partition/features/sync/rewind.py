@@ -91,7 +91,8 @@ class _Cadence:
 
     def begin(self, start: float, time: float, step: float) -> float:
         """Note an update of the room that begins at `start`. Returns when it begins for this field."""
-        self._delay, self._eased_at = self.delay(time), time
+        self._delay = self.delay(time)
+        self._eased_at = time
         is_slow = self._interval > SLOW_STEPS * step
         self._target = self._interval - step if is_slow else 0.0
         if self._delay - self._target > RESYNC_S:
@@ -103,7 +104,8 @@ class _Cadence:
 
     def changed(self, time: float) -> None:
         """The update has given an existing entry a new value."""
-        gap, self._changed_at = time - self._changed_at, time
+        gap = time - self._changed_at
+        self._changed_at = time
         if 0 < gap < PAUSE_S:
             self._gaps.append(gap)
             self._interval = sorted(self._gaps)[CADENCE_GAPS // 2]
@@ -136,7 +138,9 @@ class FieldHistory:
         `start`, `time`: when the room's update begins and ends. `step`: the usual time between its updates.
         """
         update = _Update(self._cadence.begin(start, time, step), time, {}, set())
-        newest, has_new_values, longest = self._newest, False, 0.0
+        newest = self._newest
+        has_new_values = False
+        longest = 0.0
         if keys is None:
             keys = newest.keys() | dict.keys(entries)
         for key in keys:
@@ -180,7 +184,8 @@ class FieldHistory:
         A move far beyond the entry's full speed is a teleport, unless it directly follows a similar one.
         An entry that has not moved yet is taken to be as fast as the others. Learns from all other moves.
         """
-        usual, (previous, jumped_at) = self._full_speed.get(key, 0.0), self._jumps.pop(key, (0.0, 0.0))
+        usual = self._full_speed.get(key, 0.0)
+        previous, jumped_at = self._jumps.pop(key, (0.0, 0.0))
         if distance > FAR * (usual or self._field_speed):
             follows = update.time - jumped_at < TIMELY_STEPS * (update.time - update.start)
             is_similar = previous / FAR <= distance <= FAR * previous
@@ -198,7 +203,9 @@ class FieldHistory:
         """
         if time < now:  # `now` stands for a call without a render time, which gets the newest state
             time -= self._cadence.delay(now)
-        time, entries, snap = max(time, now - self._limit_s), dict(self._newest), smoothing.snap
+        time = max(time, now - self._limit_s)
+        entries = dict(self._newest)
+        snap = smoothing.snap
         for update in reversed(self._updates):
             if update.time <= time:
                 break
@@ -254,14 +261,16 @@ class RoomHistory:
 
     def record(self, live: Object, changed: Entries, time: float) -> None:
         """Add the state that is published now. `changed`: what may differ from the last one."""
-        gap, timely_s = time - self._time, TIMELY_STEPS * self._step_s
+        gap = time - self._time
+        timely_s = TIMELY_STEPS * self._step_s
         if 0 < gap < PAUSE_S:
             self._step_s += WEIGHT * (min(max(gap, self._min_step_s), timely_s) - self._step_s)
         start = self._time if 0 <= gap < timely_s else time - self._step_s
         for name, field in self.fields.items():
             keys = changed.get(name, ()) if live is self._live else None
             field.record(live.__dict__[name], keys, start, time, self._step_s)
-        self._live, self._time = live, time
+        self._live = live
+        self._time = time
 
 
 def recorded(
@@ -284,7 +293,8 @@ def rewound(
     if history is not None and type(room) is history.kind.cls and field in history.fields:
         past = history.fields[field].at(at, now, smoothing)
     entries = Rewound((key, copied(entry)) for key, entry in dict.items(past) if key in present)
-    entries.room, entries.field = room, field
+    entries.room = room
+    entries.field = field
     return entries
 
 
@@ -296,7 +306,8 @@ def _has_fraction(value: Any) -> bool:
 
 def _travel(old: Any, new: Any, smoothing: Smoothing) -> float:
     """How far an entry has moved: by its coordinates or, if it has none, by all its interpolated numbers."""
-    angles, fields = smoothing.angles, smoothing.fields
+    angles = smoothing.angles
+    fields = smoothing.fields
     if smoothing.field in angles:
         return 0.0
     if not (isinstance(old, dict) and isinstance(new, dict)):

@@ -121,7 +121,8 @@ class RoomStates:
                 head["live"] = True
             if timing := _timing(updates.declared):
                 head |= {"t": round(updates.state_time(self._turn.now), 3), **timing}
-        viewer.sent_ack, viewer.reads_compact = viewer.acked, True  # until its gateway says otherwise
+        viewer.sent_ack = viewer.acked
+        viewer.reads_compact = True  # until its gateway says otherwise
         if viewer.acked:
             head["ack"] = viewer.acked
         gateway, connection = viewer.binding
@@ -142,7 +143,8 @@ class RoomStates:
             self._send(connections, {**head, "set": shared_state(kind, image), "all": True})
 
     def _full_state(self, room: Room) -> FullState:
-        kind, live = self._kind_of(room), self._live(room)
+        kind = self._kind_of(room)
+        live = self._live(room)
         if kind is None:
             return FullState(Audience(()), {})
         state = FullState(Audience(kind.shared), shared_state(kind, self._store.image(room.object)))
@@ -205,7 +207,8 @@ class RoomStates:
 
     def publish_fast(self, has_time_left: Callable[[], bool]) -> None:
         """Send the queued rooms' changes until the time slice ends, skipping those that a tick will send."""
-        changed, moved = self._store.changed_fast, self.rooms.moved_views
+        changed = self._store.changed_fast
+        moved = self.rooms.moved_views
         while self._queue and has_time_left():
             room = self.rooms.of_object(self._queue.popleft())
             if room is None or not (room.object in changed or room.name in moved):
@@ -226,7 +229,8 @@ class RoomStates:
         self.rooms.moved_views.pop(room.name, None)
         if room.closing:
             return
-        kind, live = updates.declared.kind, self._live(room)
+        kind = updates.declared.kind
+        live = self._live(room)
         if room.followers and live is not None:
             move_followers(self.rooms, room, live)
         if kind is not None and live is not None and kind.rewinds:

@@ -133,7 +133,8 @@ class SharedState:
         }
         for oid, several in changes.items():
             change = combined(several)
-            kind, room = self._dispatcher.plugins.kinds.of_image(change.image), self._rooms.of_object(oid)
+            kind = self._dispatcher.plugins.kinds.of_image(change.image)
+            room = self._rooms.of_object(oid)
             if oid in self._outdated:
                 self._refresh(oid)
             elif kind is not None and not issubclass(kind.cls, RoomObject):
@@ -156,7 +157,9 @@ class SharedState:
         self._room_states.publish(room, kind, change, left_out)
 
     def _send_initial_state(self, newcomer: _Newcomer, full_states: FullStates, *, send_state: bool) -> None:
-        room, viewer, before = newcomer.room, newcomer.room.viewers.get(newcomer.session), self._turn.size
+        room = newcomer.room
+        viewer = newcomer.room.viewers.get(newcomer.session)
+        before = self._turn.size
         if viewer is not None and (room.kind or room.watched) and send_state:
             self._room_states.send_full_state(room, viewer, full_states)
         if newcomer.reply is not None:

@@ -26,7 +26,8 @@ class SpatialField:
     def begin(self, entries: Value, viewers: Iterable[Viewer]) -> None:
         """Start filtering. Every viewer's client has all entries at this point."""
         assert isinstance(entries, dict)
-        self._interest, self.used = InterestTracker(), True
+        self._interest = InterestTracker()
+        self.used = True
         for key, entry in entries.items():
             self._interest.put(key, self._position(entry))
         for viewer in viewers:
@@ -48,7 +49,8 @@ class SpatialField:
         `parts` holds the delta of the entire field, and receives the filtered deltas. `own` receives their
         keys by session. Sessions with identical deltas share one.
         """
-        interest, field = self._interest, self.field
+        interest = self._interest
+        field = self.field
         assert interest is not None
         change: Any = parts.get((field, ""))
         if change is None and interest.is_idle:
@@ -70,7 +72,8 @@ class SpatialField:
                 own.setdefault(session, []).append(part)
         interest.end()
         if not interest.has_views:
-            self._interest, self.used = None, False
+            self._interest = None
+            self.used = False
 
     def _apply(
         self, change: Any, entries: Any, interest: InterestTracker[str]
@@ -92,7 +95,8 @@ class SpatialField:
     def _difference(
         self, delta: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
     ) -> Message:
-        field, values = self.field, {}
+        field = self.field
+        values = {}
         # If it is unknown what the client has of an entry, replace the entry entirely.
         gone = delta.left | delta.entered if delta.had_all else delta.left
         paths: list[Value] = [[field, key] for key in sorted(gone)] if gone else []

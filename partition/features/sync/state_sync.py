@@ -18,7 +18,10 @@ class StateSync:
     """Tracks what clients have seen of rooms and users, and sends them initial states and updates."""
 
     def __init__(self, core: Core) -> None:
-        rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
+        rooms = core.rooms
+        outcomes = core.outcomes
+        router = core.router
+        turn = core.turn
         self.room_values = RoomValues(rooms, outcomes, router, turn)
         self.datagrams = Datagrams(rooms, outcomes, turn)
         self.views = Views(core.sessions, rooms, outcomes, router)

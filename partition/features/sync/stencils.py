@@ -133,7 +133,8 @@ class Stencils:
         if self._state is None or (floats := self._state.read(state)) is None:
             self._cut_state(state)
             return None
-        flags, self._floats = bytes(map(ne, floats, self._floats)), floats
+        flags = bytes(map(ne, floats, self._floats))
+        self._floats = floats
         pattern = self._patterns.get(flags) or self._cut_pattern(self._state, flags, room, form)
         update = pattern.pack(floats, time_ms) if pattern is not None else None
         if update is not None:

@@ -78,7 +78,9 @@ class Updates:
             # The room ticks more often than it sends. If the used slot is further ahead, the clock has
             # stepped back, and waiting for it would freeze the room.
             return False
-        self._slot, self._sent_at, self._has_claim = slot, now, True
+        self._slot = slot
+        self._sent_at = now
+        self._has_claim = True
         return True
 
     def take_claim(self) -> float | None:
@@ -88,7 +90,8 @@ class Updates:
         """
         if not self._has_claim:
             return None
-        self._has_claim, self._sent_at = False, self._ticked_at
+        self._has_claim = False
+        self._sent_at = self._ticked_at
         return self._sent_at
 
     def claim_between_ticks(self, now: float) -> float | None:
@@ -127,13 +130,17 @@ class Updates:
         self, room: Room, time: float, changes: Sequence[tuple[Connections, Message]], turn: TurnBuilder
     ) -> None:
         """Send these changes, and each session its acknowledgement if that has changed."""
-        acks, needs_compact = _take_acks(room), False
+        acks = _take_acks(room)
+        needs_compact = False
         for viewer in room.by_binding.values():
             if viewer.reads_compact:
                 needs_compact = True
                 break
         is_for_all = len(changes) == 1 and changes[0][0] is room.connections()
-        name, time_ms, compact, names = room.name, round(time * 1000), b"", b""
+        name = room.name
+        time_ms = round(time * 1000)
+        compact = b""
+        names = b""
         deliveries = [(*changes[0], acks)] if is_for_all else _with_acks(changes, acks)
         for connections, change, own in deliveries:
             if not connections:

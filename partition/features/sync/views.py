@@ -47,9 +47,11 @@ class Views:
 
     def _set_directly(self, room: Room, effect: SetView) -> bool:
         """Apply what a room's handler has set to that room. False if the user is not there."""
-        viewers, follow = room.viewers_of_user(effect.user), effect.follow
+        viewers = room.viewers_of_user(effect.user)
+        follow = effect.follow
         for viewer in viewers:
-            view, viewer.last_set = effect.view, effect
+            view = effect.view
+            viewer.last_set = effect
             if follow is not None:
                 view = followed_view(self._store.live(room.object), follow, viewer.view)
             if viewer.view != view:
@@ -59,14 +61,17 @@ class Views:
         return bool(viewers)
 
     def _set_in_sessions(self, request: SetUserView) -> None:
-        user, view, source = request.user, request.view, request.source
+        user = request.user
+        view = request.view
+        source = request.source
         if not user and (named := self._sessions.get(request.session)) is not None:
             user = named.user  # from release 0.3.0
         for session in self._sessions.of_user(user):
             if session.view != view:
                 self._sessions.set_view(session, view)
             # A view from elsewhere may have reached the source room after it set this one, and replaced it.
-            may_have_crossed, session.view_source = session.view_source != source, source
+            may_have_crossed = session.view_source != source
+            session.view_source = source
             # An unchanged view is sent, too: an earlier message to a room may have been lost.
             for room in session.rooms:
                 if (room != source or may_have_crossed) and not is_watch_room(room):

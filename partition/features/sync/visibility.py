@@ -87,7 +87,8 @@ class Audience:
                 yield room.connections(), parts[COMMON]
             return
         special: dict[int, list[Part]] = {session: [] for session in own}
-        usual, placed = [COMMON] if COMMON in parts else [], list[Part]()
+        usual = [COMMON] if COMMON in parts else []
+        placed: list[Part] = []
         for part in parts:
             field = self._limited.get(part[0])
             if field is None or type(part[1]) is not str:

@@ -128,7 +128,8 @@ class VolatileValues:
         else:
             # a snapshot may have sent the former value since the last tick
             change.sent_to_all |= former is not None and former.at is None
-            change.value, change.removed = current, False
+            change.value = current
+            change.removed = False
         if at is not None:
             self._interest.put(number, at)
         elif former is not None:
@@ -163,7 +164,8 @@ class VolatileValues:
         if change is None:
             change = self._changes[number] = Change(value, value.at is None, value.at is not None)
         change.sent_to_all |= value.at is None
-        change.value, change.removed = value, True
+        change.value = value
+        change.removed = True
         self._removed[value.sender, value.key] = number
 
     # --- members ---
@@ -222,7 +224,8 @@ class VolatileValues:
         for (everything, _), (sessions, own) in equal.items():
             items = own if everything else [*tick.common, *own]
             deliveries.append((sessions, self._messages(items, now, complete=complete or everything)))
-        self._changes, self._removed = {}, {}
+        self._changes = {}
+        self._removed = {}
         self._interest.end()
         return deliveries
 
@@ -275,7 +278,8 @@ class VolatileValues:
             return [self._message(items, now, complete)]
         start = 0
         while start < len(items) or (complete and not messages):
-            size, end = 0, start
+            size = 0
+            end = start
             while end < len(items) and (end == start or size + len(items[end]) <= ROOM_STATE_BYTES):
                 size += len(items[end])
                 end += 1

@@ -148,7 +148,8 @@ class Borrowers:
 
     def _find(self, borrow: Borrow) -> dict[int, int]:
         """Return the objects of a transaction that are in this group."""
-        me, here = borrow.call.target, dict[int, int]()
+        me = borrow.call.target
+        here: dict[int, int] = {}
         for oid in (me, *borrow.wanted):
             near = borrow.seen.get(oid, 0), borrow.to.body, here.get(me, 0), borrow.origin
             if body := self._addresses.find(oid, *near):
@@ -166,7 +167,8 @@ class Borrowers:
             self._send(replace(borrow, ticket=self._recall.renewed(borrow.ticket)), borrow.to)
             return
         self._chunks.create_missing(borrow)
-        here, me = self._find(borrow), borrow.call.target
+        here = self._find(borrow)
+        me = borrow.call.target
         if borrow.to.oid not in here:
             self._pass_on(borrow, borrow.to)
             return
@@ -283,7 +285,8 @@ class Borrowers:
 
     def _travel(self, borrow: Borrow, needed: dict[int, int], absent: list[int], *, returns: bool) -> None:
         """Borrow the objects here, unless the transaction `returns` to this group, and go to the next one."""
-        me, group_of = borrow.call.target, self._router.groups.of
+        me = borrow.call.target
+        group_of = self._router.groups.of
         # The group of `me` comes last, so the other objects there need no stop of their own.
         last_group = group_of(borrow.seen.get(me, me))
         stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last_group]
@@ -384,7 +387,8 @@ class Borrowers:
 
     def _run(self, borrow: Borrow, here: dict[int, int]) -> None:
         """Run the handler of a transaction that has all its objects, unless a reload has invalidated them."""
-        call, plugins = borrow.call, self._dispatcher.plugins
+        call = borrow.call
+        plugins = self._dispatcher.plugins
         at_me = Address(call.target, here.pop(call.target))
         # An object that is here is used directly, even if it was lent to this transaction.
         copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
@@ -455,7 +459,8 @@ class Borrowers:
         call = borrow.call
         result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
         invocation = self._calls.invocation(call, body, result)
-        invocation.borrowed, invocation.error = borrowed, error or invocation.error
+        invocation.borrowed = borrowed
+        invocation.error = error or invocation.error
         if borrow.readings:
             invocation.readings = self._readings.collect(borrow, borrowed)
         if invocation.policy.from_client and invocation.method.room in self._dispatcher.plugins.rooms:
@@ -485,7 +490,8 @@ class Borrowers:
         """Return a transaction's timer, unless it has changed, or a failover has run it already."""
         assert borrow.timer is not None
         name, due = borrow.timer
-        timer, call = self._timer_runs.timers.find(body, name), borrow.call
+        timer = self._timer_runs.timers.find(body, name)
+        call = borrow.call
         is_same = timer and (timer.due, timer.method, timer.arguments) == (due, call.method, call.arguments)
         return timer if is_same else None
 

@@ -56,7 +56,8 @@ class Lending:
 
     def lend(self, live: Object, kind: Kind, borrow: Borrow) -> Copy:
         """Store the loan of an object, and return its copy."""
-        body, call = live._oid, borrow.call
+        body = live._oid
+        call = borrow.call
         image = self._store.image(body)
         assert image is not None and image.data is not None
         is_outdated = not kind.is_current(image, live) or not is_whole(image.data)
@@ -115,10 +116,12 @@ class Lending:
     def _write(self, body: int, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Edit the live object, which keeps its baselines, or else the image."""
         edits = back.edits
-        kinds, image = self._dispatcher.plugins.kinds, self._store.image(body)
+        kinds = self._dispatcher.plugins.kinds
+        image = self._store.image(body)
         if image is None:  # an operator can delete a damaged object
             return []
-        kind, transaction = kinds.of_image(image), Transaction(self._store, kinds, partition_of(body))
+        kind = kinds.of_image(image)
+        transaction = Transaction(self._store, kinds, partition_of(body))
         try:
             with self._store.unlocked([body]):
                 live = transaction.get(body)
@@ -142,7 +145,8 @@ class Lending:
     def _write_image(self, former: Image, back: WriteBack, unconverted: Unconverted | None) -> list[Image]:
         """Store edits that this group's plugins cannot make, such as those of a field that they lack."""
         edits = back.edits
-        body, kind = former.oid, self._dispatcher.plugins.kinds.of_image(former)
+        body = former.oid
+        kind = self._dispatcher.plugins.kinds.of_image(former)
         try:
             image = edited_image(former, edits)
         except (*MISFIT_ERRORS, LookupError, DamagedObject):
@@ -216,7 +220,8 @@ def _convert_edited(
     """
     if kind is None or edits is None:
         return None
-    transients, removed = _values_of(unconverted, edits), unconverted.removed if unconverted else ()
+    transients = _values_of(unconverted, edits)
+    removed = unconverted.removed if unconverted else ()
     try:
         before, after = convert(kind, former, transients), convert(kind, image, transients)
     except (*MISFIT_ERRORS, PluginLoadError):

@@ -63,7 +63,8 @@ class Recall:
         """Raise the cutoff, and describe the group. With `release`, end a page of the old loans."""
         if cutoff > self._stored.cutoff:
             self._store(replace(self._stored, cutoff=cutoff))
-        loans, released = self._core.loans, list[OrphanedLoan]()
+        loans = self._core.loans
+        released: list[OrphanedLoan] = []
         lent = {body: loan for body in loans.locks if (loan := loans.loan_of(body)) is not None}
         for body, loan in lent.items():
             if release and loan.ticket[0] <= cutoff and len(released) < ADMIN_ROWS:

@@ -26,11 +26,13 @@ def describe_waits(core: Core) -> list[WaitRecord]:
 
 
 def _stalled_loans(core: Core) -> Iterator[WaitRecord]:
-    loans, groups = core.loans, core.router.groups
+    loans = core.loans
+    groups = core.router.groups
     stalled = list(filter(loans.is_stalled, loans.locks))
     down = list(filter(core.outbox.is_stalled, range(len(groups)))) if stalled else []
     for body in stalled:
-        lock, image = loans.locks[body], core.store.image(body)
+        lock = loans.locks[body]
+        image = core.store.image(body)
         assert lock.loan is not None
         # A lender knows only where the handler runs, and the transaction may be stuck on its way there.
         target = groups.of(lock.loan.target)

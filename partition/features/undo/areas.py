@@ -40,7 +40,8 @@ def describe_area(request: DescribeArea, dispatcher: Dispatcher, now: float) -> 
         reason = f"the area lies outside the map {map_name}, which reaches from (0, 0) to {whole[2:]}"
         raise ClientError("bad_argument", reason)
     # A chunk is stored with the zone of its first tile, and an entity leaves its zone late.
-    margin, size = CHUNK_TILES // tiles.resolution, declared.zone_size
+    margin = CHUNK_TILES // tiles.resolution
+    size = declared.zone_size
 
     def zones_along(low: int, high: int, length: int) -> range:
         first_tile = max(low - margin, 0)

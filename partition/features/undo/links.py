@@ -56,7 +56,8 @@ def check_links(
                 values[here] = None if is_counter(here, value) else value
         return values
 
-    known, merged = [flatten(state) for state in states], flatten(result)
+    known = [flatten(state) for state in states]
+    merged = flatten(result)
     _check_references([_fields_by_identifier(state) for state in known], _fields_by_identifier(merged))
     for path, items in merged.items():
         versions = [state.get(path) for state in known]

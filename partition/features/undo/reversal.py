@@ -80,7 +80,8 @@ def reversed_in(
         return before
     if before is None:
         raise Conflict("was changed")
-    own, later = other_differences(before, after, rules), other_differences(after, present, rules)
+    own = other_differences(before, after, rules)
+    later = other_differences(after, present, rules)
     if later:  # more than counters has changed since, so only rule 3 can apply
         is_mergeable = not rules.has_timer and only_moves_items(own, rules)
         if not is_mergeable:

@@ -73,7 +73,8 @@ class Step(NamedTuple):
 
     def apply(self, current: Fields | None, sensitive: frozenset[str]) -> Fields | None:
         """Return the object's fields after the step, or raise Conflict."""
-        rules, expectation = MergeRules(self.counters, sensitive), self.expectation
+        rules = MergeRules(self.counters, sensitive)
+        expectation = self.expectation
         if self.volatile is not None and self.after is not None and expectation is not None:
             if self.before is None:  # the step removes the object
                 if current is None:

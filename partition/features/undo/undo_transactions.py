@@ -141,7 +141,8 @@ class UndoTransactions:
 
     def _check(self, undo: UndoTransaction, part: UndoPart) -> Edits:
         """Return the edits that reverse an object. Raises ClientError if it or its timers have changed."""
-        body, step = part.to.stored_id, part.reversal
+        body = part.to.stored_id
+        step = part.reversal
         for planned in part.timers:
             is_cancelled = planned.present is not None
             repeats = planned.volatile is not None  # so its due time keeps changing
@@ -162,7 +163,8 @@ class UndoTransactions:
 
     def _has_timer(self, body: int, planned: Reversal) -> bool:
         """Whether an object's timer is still the one that the plan cancels."""
-        timer, fields = self._timers.find(body, planned.name), planned.present or {}
+        timer = self._timers.find(body, planned.name)
+        fields = planned.present or {}
         return timer is not None and all(
             getattr(timer, name) == value for name, value in fields.items() if name != "target"
         )
@@ -197,7 +199,8 @@ class UndoTransactions:
 
     def _lend(self, undo: UndoTransaction, part: UndoPart) -> str:
         """Store the loan of an object, even if it has yet to be restored. Return its room, if it has one."""
-        body, oid = part.to.stored_id, part.to.oid
+        body = part.to.stored_id
+        oid = part.to.oid
         entity = self._zones.read(body) if part.reversal is not None and part.reversal.entity else None
         owner = oid if entity is None else owner_of(entity)
         self._loans.begin(
@@ -262,7 +265,8 @@ class UndoTransactions:
 
     def _write_part(self, undo: UndoTransaction, part: UndoPart, body: int) -> str:
         """Change an object and its timers, and end its loan. Return why it could not be restored, or ""."""
-        caller, step = replace(operator(undo.operator), action=undo.action), part.reversal
+        caller = replace(operator(undo.operator), action=undo.action)
+        step = part.reversal
         back = WriteBack(ticket=undo.ticket, to=part.to, edits=part.edits, caller=caller, method=CALLED)
         if step is None or not part.is_restored:
             if part.timers and part.edits is not None:  # a deletion cancels them all
@@ -325,7 +329,8 @@ def respawned(cls: type[Entity], fields: dict[str, Any], world_time: float) -> d
 
     Positions have no history, so unless `fields` has one, the entity returns where it was spawned.
     """
-    place, point = place_of(fields["zone"]), (fields["spawn_x"], fields["spawn_y"])
+    place = place_of(fields["zone"])
+    point = (fields["spawn_x"], fields["spawn_y"])
     tiles = cls.DECLARATION.world.maps.get(split_place(place)[0])
     return {
         "place": place,

@@ -34,7 +34,8 @@ CALLED: Final = "undo"
 
 def reverse(dispatcher: Dispatcher, oid: int, planned: Reversal, step: Step, caller: Caller) -> Outcome:
     """Execute a step of the `planned` reversal on the object that is now stored as `oid`."""
-    store, plugins = dispatcher.store, dispatcher.plugins
+    store = dispatcher.store
+    plugins = dispatcher.plugins
     transaction = Transaction(store, plugins.kinds, partition_of(oid))
 
     def change() -> None:
@@ -51,7 +52,8 @@ def check_reversal(
 
     The unique values of `rivals` count as free.
     """
-    store, plugins = dispatcher.store, dispatcher.plugins
+    store = dispatcher.store
+    plugins = dispatcher.plugins
     transaction = Transaction(store, plugins.kinds, partition_of(oid))
     try:
         with store.unlocked(store.lent.keys() & rivals):
@@ -71,7 +73,8 @@ def _read_for_undo(
     store: Store, plugins: PluginTable, oid: int, kind_name: str, schema: int
 ) -> tuple[Kind, dict[str, Any] | None]:
     """Return an object's kind, and the fields that an undo compares if it exists."""
-    kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
+    kind = plugins.kinds.by_name.get(kind_name)
+    image = store.image(oid)
     is_stored_differently = image is not None and image.schema != schema
     if kind is None or kind.schema != schema or is_stored_differently:
         raise ClientError("refused", "is stored by another version of its plugin now")

@@ -30,7 +30,8 @@ class Controllers:
         session = self.member(world, user)
         if session is None or session.binding is None:
             return None
-        roles, wants_tiles = caller_of_session(session).roles, bool(self.claimed_chunks(session, world))
+        roles = caller_of_session(session).roles
+        wants_tiles = bool(self.claimed_chunks(session, world))
         tracked = self.tracked(world, user)
         return Controller(
             session=session.oid,

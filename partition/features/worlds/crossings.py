@@ -54,11 +54,13 @@ def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> 
 
 def _pieces(tiles: TileMap, route: Route, since: float) -> Iterator[tuple[float, float]]:
     """Cut a route at corners and borders, and yield the times of the beginning and middle of each piece."""
-    start, floors = route.position(since), floors_of(tiles)
+    start = route.position(since)
+    floors = floors_of(tiles)
     borders_along = tiles.area_index.borders_along if floors is None else floors.area_borders
     for end, corner in route.corners():
         if end > since:
-            length, duration = dist(start, corner), end - since
+            length = dist(start, corner)
+            duration = end - since
             for first, last in pairwise([0.0, *borders_along(start, corner), 1.0]):
                 if (last - first) * length > MIN_TILES:
                     yield since + first * duration, since + (first + last) / 2 * duration

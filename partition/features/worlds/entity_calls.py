@@ -107,7 +107,8 @@ class EntityCalls:
         self._calls.run(call, body, self._router.quarantined, routed.failures)
 
     def _run_request(self, routed: CallEntity, body: int) -> None:
-        call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)
+        call = routed.call
+        world = self._dispatcher.plugins.worlds.get(routed.world)
         method = world.methods.get(call.method) if world is not None else None
         if method is None:
             error = ClientError("unknown_method", f"{routed.world} has no method {call.method}")

@@ -22,7 +22,9 @@ def new_copy(cls: type[Entity], ref: Ref[Any], place: str, route: bytes, user: s
     """Return an instance of a `read_only_class`."""
     copy = _new(cls)
     attributes = copy.__dict__
-    attributes["entity_id"], attributes["place"], attributes["route"] = ref, place, route
+    attributes["entity_id"] = ref
+    attributes["place"] = place
+    attributes["route"] = route
     attributes["cs.packed"] = user, row
     return copy
 

@@ -84,7 +84,8 @@ class Entry(Struct, eq=False, gc=False):
 
     def set_row(self, route: Route, values: bytes) -> bool:
         """Set what others see, and return whether it has changed."""
-        former, data = self.route, route.data
+        former = self.route
+        data = route.data
         if data != former.data:
             forget_route(former)
             if route.start - former.start < MAX_LAG_S:
@@ -94,7 +95,8 @@ class Entry(Struct, eq=False, gc=False):
             self.route = route
         elif values == self.values and self.row:
             return False
-        self.values, self.copy = values, None
+        self.values = values
+        self.copy = None
         row = self.row = self.kind.row_head + data + values
         self.item = self.packed_id + row
         return True

@@ -64,7 +64,8 @@ class LinksInReach(dict[int, tuple[Link, ...]]):
         self[NOWHERE] = ()
 
     def __missing__(self, cell: int) -> tuple[Link, ...]:
-        left, top, reach = cell // COLUMN * self._size, cell % COLUMN * self._size, self._reach
+        left, top = cell // COLUMN * self._size, cell % COLUMN * self._size
+        reach = self._reach
         links = tuple(
             link
             for link in self._links
@@ -78,7 +79,8 @@ class Borders:
     """A zone's links. `stream` identifies this run of the zone to its neighbors."""
 
     def __init__(self, zone: Zone, stream: int, is_local: Callable[[int], bool]) -> None:
-        world, size = zone.world.declared, zone.cell_size
+        world = zone.world.declared
+        size = zone.cell_size
         self.stream = stream
         self.links = {each.name: Link(each, is_local(each.address)) for each in zone.adjacent}
         self.seeing = LinksInReach(
@@ -112,7 +114,8 @@ class Borders:
                     link.handed_over.append((entry.id, entry.source))
                 else:
                     link.gone.append(entry.id)
-        entry.links, entry.shared_cell = links, cell
+        entry.links = links
+        entry.shared_cell = cell
 
 
 class GhostExchange:
@@ -148,7 +151,8 @@ class GhostExchange:
 
         Returns whether any entity has changed in sight of another group.
         """
-        borders, now = self._borders(zone), self._turn.world_time
+        borders = self._borders(zone)
+        now = self._turn.world_time
         borders.collect(zone.unshared)
         reaches_other_group = False
         for link in borders.links.values():
@@ -162,7 +166,8 @@ class GhostExchange:
                 link.had_avatar = has_avatar
                 self._send(zone, borders, link, is_whole=False)
             if now - link.heard_at > SILENCE_S:
-                link.heard_at, link.expected = inf, (0, 0)
+                link.heard_at = inf
+                link.expected = (0, 0)
                 _drop_ghosts(zone, link.region.name, set())
         return reaches_other_group
 
@@ -188,13 +193,15 @@ class GhostExchange:
         if zone.borders is not None:
             zone.borders = None
             for entry in list(zone.entries.values()):
-                entry.links, entry.shared_cell = (), NOWHERE
+                entry.links = ()
+                entry.shared_cell = NOWHERE
                 if not entry.body and entry.cell != NOWHERE:
                     zone.remove(entry)
         zone.unshared.clear()
 
     def _send(self, zone: Zone, borders: Borders, link: Link, *, is_whole: bool) -> None:
-        changed, now = link.changed, self._turn.world_time
+        changed = link.changed
+        now = self._turn.world_time
         link.number += 1
         ghosts = Ghosts(
             zone=link.region.name,
@@ -209,7 +216,11 @@ class GhostExchange:
             handed_over=link.handed_over,
             events=link.events,
         )
-        link.changed, link.gone, link.handed_over, link.events, link.sent_at = {}, [], [], [], now
+        link.changed = {}
+        link.gone = []
+        link.handed_over = []
+        link.events = []
+        link.sent_at = now
         if not link.is_local:
             self._router.send_volatile(link.region.address, ghosts)
         elif (neighbor := self._receive(ghosts, now)) is not None:
@@ -239,7 +250,8 @@ class GhostExchange:
 
     def _receive(self, ghosts: Ghosts, now: float) -> Zone | None:
         """Apply all of a message but its rows, and return its zone. None if the zone ignores the message."""
-        zone, source = self._zones.awake.get(ghosts.zone), ghosts.source
+        zone = self._zones.awake.get(ghosts.zone)
+        source = ghosts.source
         if zone is None and ghosts.has_avatar:
             zone = self._zones.get_if_local(ghosts.zone)
         if zone is None or zone.world.row_format != ghosts.row_format:
@@ -254,7 +266,8 @@ class GhostExchange:
                 link.asked_at = now
                 self._router.send_volatile(link.region.address, GhostsWanted(source, zone.name))
             return None
-        link.expected, link.heard_at = (ghosts.stream, ghosts.number + 1), now
+        link.expected = (ghosts.stream, ghosts.number + 1)
+        link.heard_at = now
         for key in ghosts.gone:
             if (entry := zone.entries.get(key)) is not None and entry.source == source:
                 zone.remove(entry)

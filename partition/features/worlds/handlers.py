@@ -86,11 +86,13 @@ class TickHandlers:
             self._cross(zone, entry, crossing.point, time, in_request)
 
     def _arrive(self, zone: Zone, entry: Entry, in_request: bool) -> None:
-        body, entity = entry.body, self._zones.read(entry.body)
+        body = entry.body
+        entity = self._zones.read(entry.body)
         if entity is None or entity.cs_intent != WALK:
             return
         self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
-        method, caller = entry.kind.hooks["arrival"], self._caller_of(zone, entry)
+        method = entry.kind.hooks["arrival"]
+        caller = self._caller_of(zone, entry)
         arguments = entity._cs_arrival()
         later = CallEntity(
             CallObject(
@@ -113,14 +115,18 @@ class TickHandlers:
         entity = self._zones.read(entry.body)
         assert entity is not None
         tiles = zone.world.declared.named_maps[entity.map]
-        keys, route, body = tiles.area_keys, entry.planned, entry.body
+        keys = tiles.area_keys
+        route = entry.planned
+        body = entry.body
         before = keys.unpack(entity.area_ids, *point)
         after = tiles.floor_at(point).objects_at(*point)
         left_or_entered = [area for area in (*before, *after) if (area in before) != (area in after)]
         inside = before  # the areas that it is in, as far as their handlers have run
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in left_or_entered:
-            key, hooks, caller = keys.pack([area]), entry.kind.hooks, self._caller_of(zone, entry)
+            key = keys.pack([area])
+            hooks = entry.kind.hooks
+            caller = self._caller_of(zone, entry)
             crossed: Message = {
                 "map": split_place(entity.place)[0],
                 "key": key,
@@ -247,7 +253,8 @@ class TickHandlers:
         ]
         for player in abandoned:
             self.cross_areas(zone, player.entry, inf)
-            body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
+            body = player.entry.body
+            on_leave = avatar.hooks.get("on_leave")
             if not body:  # an area's handler has removed it, or sent it to another zone
                 continue
             caller = player.caller or SYSTEM_CALLER

@@ -139,7 +139,8 @@ class AvatarInputs:
                     self._replies.rejections.count(frame.method, player.caller.session, error)
                 raise
         if frame.method in MOVES:
-            player.waiting_move, zone.has_waiting_moves = (frame, is_json), True
+            player.waiting_move = (frame, is_json)
+            zone.has_waiting_moves = True
             self._zones.acknowledge(player, max(ack, frame.number - 1))
         else:
             self._runs.dropped += 1
@@ -147,7 +148,9 @@ class AvatarInputs:
 
     def _execute(self, zone: Zone, player: Player, frame: InputFrame, is_json: bool) -> bool:
         """Check and run an input. Returns False if its user has had too much time, or it lacks tiles."""
-        dispatcher, caller, now = self._dispatcher, player.caller, self._turn.now
+        dispatcher = self._dispatcher
+        caller = player.caller
+        now = self._turn.now
         assert caller is not None
         method = zone.world.methods.get(frame.method)
         if method is None:
@@ -163,7 +166,8 @@ class AvatarInputs:
         if arguments is None:
             arguments = self._arguments[method] = InputArguments(method.signature, self._limits)
         positional, keywords = arguments.decode(frame.arguments, is_json)
-        budgets, began = self._runs.budgets, dispatcher.clock()
+        budgets = self._runs.budgets
+        began = dispatcher.clock()
         if budgets is not None and budgets.is_exhausted(caller.user, began):
             return False
         body = player.entry.body

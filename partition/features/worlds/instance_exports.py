@@ -27,7 +27,8 @@ MAX_TILES: Final = 16_384
 
 def export_contents(core: Core, zones: ZoneRegistry, world: WorldKind, zone: str) -> dict[str, Any]:
     """Return an instance's entities, except avatars, and its changed tiles. It loads no zone."""
-    kinds, now = core.dispatcher.plugins.kinds, core.turn.world_time
+    kinds = core.dispatcher.plugins.kinds
+    now = core.turn.world_time
     bodies = zones.bodies(world, partition_of(zone_address(zone)))
     own = (each for each in bodies if each.zone == zone and not isinstance(each, Avatar))
     entities = [
@@ -47,7 +48,8 @@ def export_contents(core: Core, zones: ZoneRegistry, world: WorldKind, zone: str
 
 
 def _changed_tiles(core: Core, world: WorldKind, zone: str) -> Iterator[list[str | int]]:
-    store, place = core.dispatcher.store, place_of(zone)
+    store = core.dispatcher.store
+    place = place_of(zone)
     for oid in store.ids_in(chunk_kind(world.name), partition_of(zone_address(zone))):
         chunk = None if store.is_damaged(oid) else store.live(oid)
         if isinstance(chunk, StoredChunk) and chunk.place == place:

@@ -178,7 +178,8 @@ class Instances:
         return can_have_owner and self.was_reset(zone, left_at)
 
     def _note_deletion(self, subject: int | str, caller: Caller) -> None:
-        now, deletions = self._turn.world_time, self._deletions
+        now = self._turn.world_time
+        deletions = self._deletions
         deletions[subject] = now, caller
         deletions.move_to_end(subject)
         while next(iter(deletions.values()))[0] < now - REMEMBERED_S:
@@ -216,7 +217,8 @@ class Instances:
         zone = live.DECLARATION.zone_of(live)
         if zone is None:
             return
-        former, state = self._read(zone), self._kind_of(zone)
+        former = self._read(zone)
+        state = self._kind_of(zone)
         stored = former or StoredInstance(zone, self._turn.world_time)
         new = replace(stored, state=image.oid, owner=live.owner.oid if live.owner else 0)
         if new != former:
@@ -264,7 +266,8 @@ class Instances:
             self._router.send(address, OwnerMissing(change.zone, change.owner, change.former))
 
     def _on_owner_missing(self, missing: OwnerMissing) -> None:
-        stored, state = self._read(missing.zone), self._kind_of(missing.zone)
+        stored = self._read(missing.zone)
+        state = self._kind_of(missing.zone)
         if stored is None or stored.owner != missing.owner:
             return
         self._dispatcher.report(
@@ -293,7 +296,8 @@ class Instances:
 
     def _restart_expiry(self, stored: StoredInstance, *, is_loading: bool = False) -> None:
         """Count an instance's time without players from now, or when loading, from its stored time."""
-        now, used_until = self._turn.now, 0.0
+        now = self._turn.now
+        used_until = 0.0
         world = self._dispatcher.plugins.worlds.get(world_of(stored.zone))
         kept_s = inf
         if world is not None and not stored.owner:  # one with an owner never expires
@@ -341,7 +345,9 @@ class Instances:
 
     def _on_clear(self, clear: ClearZone) -> None:
         """Delete an instance's state, tiles and entities, except avatars."""
-        name, caller, stored = clear.zone, clear.caller or SYSTEM_CALLER, self._read(clear.zone)
+        name = clear.zone
+        caller = clear.caller or SYSTEM_CALLER
+        stored = self._read(clear.zone)
         if (zone := self._zones.get(name)) is None:  # its map was removed, and may return
             self._cancel_expiry(name)
             return

@@ -83,14 +83,16 @@ def region_at(world: WorldDeclaration, place: str, x: float, y: float) -> Region
     if instance:
         name = f"{world.name}:{place}"
         return Region(name, place, zone_address(name))
-    (columns, rows), size = world.zone_grid(map_name), world.zone_size
+    columns, rows = world.zone_grid(map_name)
+    size = world.zone_size
     column, row = min(max(int(x // size), 0), columns - 1), min(max(int(y // size), 0), rows - 1)
     return _region(world.name, map_name, size, columns, rows, column, row)
 
 
 def region_named(world: WorldDeclaration, name: str) -> Region | None:
     """Return the region of a zone, or None if the world has no zone with this name."""
-    place, x, y = name.partition(":")[2], 0.0, 0.0
+    place = name.partition(":")[2]
+    x, y = 0.0, 0.0
     if not is_instance(name):
         place, _, position = place.partition(":")
         column, _, row = position.partition(".")[0].partition(",")
@@ -106,7 +108,8 @@ def neighbors_of(world: WorldDeclaration, region: Region) -> list[Region]:
     if is_instance(region.name):
         return []
     column, row = region.square
-    size, steps = world.zone_size, (-1, 0, 1)
+    size = world.zone_size
+    steps = (-1, 0, 1)
     around = (
         region_at(world, region.place, (column + dx) * size, (row + dy) * size)
         for dy in steps
@@ -117,7 +120,8 @@ def neighbors_of(world: WorldDeclaration, region: Region) -> list[Region]:
 
 def zones_of_group(world: WorldDeclaration, map_name: str, groups: Groups, group: int) -> list[Square]:
     """Return the zones of a map that a group owns. Only those at the ends of its range need their names."""
-    (columns, rows), (first, last) = world.zone_grid(map_name), groups.partitions(group)
+    columns, rows = world.zone_grid(map_name)
+    first, last = groups.partitions(group)
     owned = []
     for square in _ranks(columns, rows):
         partitions = _partitions(columns, rows, square)
@@ -149,7 +153,8 @@ def _region(world: str, map_name: str, size: int, columns: int, rows: int, colum
 
 
 def _partitions(columns: int, rows: int, square: Square) -> range:
-    zones, rank = columns * rows, _ranks(columns, rows)[square]
+    zones = columns * rows
+    rank = _ranks(columns, rows)[square]
     first = (rank * PARTITIONS + zones - 1) // zones  # both are rounded up
     end = ((rank + 1) * PARTITIONS + zones - 1) // zones
     return range(first, end)

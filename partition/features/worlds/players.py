@@ -241,7 +241,8 @@ class Players:
         return member is not None and member is not session
 
     def _on_set_tracked(self, change: SetTracked) -> None:
-        world, user = change.world, change.user
+        world = change.world
+        user = change.user
         if self._zones.avatar_of(world, user) and change.entities != self._controllers.tracked(world, user):
             self._store_tracked(world, user, change.entities)
             self._router.send(user, SyncAvatar(user, world))
@@ -292,7 +293,8 @@ class Players:
         self, policy: policies.Policy, world: WorldKind, caller: Caller
     ) -> Iterator[Invocation]:
         """Yield the creation of the avatar if there is none, and then its `on_join` if it is offline."""
-        oid, hooks = avatar_id(world.name, caller.user), world.avatar.hooks
+        oid = avatar_id(world.name, caller.user)
+        hooks = world.avatar.hooks
         if not self._zones.avatar_of(world.name, caller.user):
             create = partial(_create_avatar, world, oid, caller.user)
             method = world_method(self._dispatcher.plugins, world, "join", create)
@@ -303,8 +305,10 @@ class Players:
 
     def _connect(self, world: WorldKind, user: int) -> None:
         """Tell the avatar's zone who controls it, or send an offline avatar into the world."""
-        oid, controller = avatar_id(world.name, user), self._controllers.of(world.name, user)
-        locator, avatar = self._objects.get(locator_id(oid), Locator), self._zones.read(oid)
+        oid = avatar_id(world.name, user)
+        controller = self._controllers.of(world.name, user)
+        locator = self._objects.get(locator_id(oid), Locator)
+        avatar = self._zones.read(oid)
         if locator is not None:
             # If the avatar has left that zone, this is dropped, and home adds the controller to its handover.
             self._router.send(locator.body, SetController(locator.body, controller))

@@ -111,7 +111,8 @@ class Population:
 
     def take_due(self, zone: Zone, now: float) -> list[str]:
         """Remove and return the points to fill in this tick: those due that are nearest to an avatar."""
-        points, waiting = self.points, self._waiting
+        points = self.points
+        waiting = self._waiting
         names = []
         while self.due and self.due[0][0] <= now:
             if not points[name := heappop(self.due)[1]].is_buried:
@@ -196,7 +197,8 @@ class Spawner:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _take_census(self, zone: Zone) -> Population:
-        region, map_name = zone.region, split_place(zone.region.place)[0]
+        region = zone.region
+        map_name = split_place(zone.region.place)[0]
         population = Population(is_generated=zone.world.declared.maps[map_name].contents.generate is not None)
         for name, entity in self._occupants(zone).items():
             population.add_unmatched(name, entity)
@@ -209,7 +211,8 @@ class Spawner:
 
     def _survey(self, zone: Zone, population: Population, terrain: Terrain) -> None:
         """Add the points of the generated chunks that avatars have come near."""
-        region, reach = zone.region, SURVEY_CELLS * zone.cell_size
+        region = zone.region
+        reach = SURVEY_CELLS * zone.cell_size
         for cell in zone.avatar_cells() - population.visited_cells:
             x, y = ((index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN))
             left, right = max(x - reach, region.left), min(x + reach, region.right - 1)
@@ -227,7 +230,8 @@ class Spawner:
         self, zone: Zone, population: Population, points: Iterable[SpawnPoint], key: ChunkKey | None
     ) -> None:
         """Add a zone's share of the points of a map or generated chunk, and clean up after former ones."""
-        region, records = zone.region, population.unmatched.pop(key, {})
+        region = zone.region
+        records = population.unmatched.pop(key, {})
         for point in points:
             if region.left <= point.x < region.right and region.top <= point.y < region.bottom:
                 population.points[name := f"{zone.name}#{point.name}"] = point
@@ -297,7 +301,8 @@ class Spawner:
 
 def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) -> None:
     for name, point in points:
-        place, position = zone.region.place, point.position
+        place = zone.region.place
+        position = point.position
         create_entity(point.kind.cls, place, position, dict(point.fields), zone=zone.name, spawn_point=name)
 
 

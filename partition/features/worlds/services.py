@@ -89,7 +89,8 @@ class WorldServices:
     def _report_removed_map(self, world: WorldKind, map_name: str) -> Scan:
         """Count by the zone's name in the packed images, which is much faster than reading them."""
         zones = re.compile(re.escape(f"{world.name}:{map_name}".encode()) + b"[:/]")
-        store, count = self._dispatcher.store, 0
+        store = self._dispatcher.store
+        count = 0
         for kind in [kind.kind.name for kind in world.kinds if not kind.is_avatar]:
             for partition in store.partitions(kind):
                 images = list(filter(None, map(store.image, store.ids_in(kind, partition))))

@@ -21,12 +21,15 @@ def read_spawn_points(
 ) -> dict[str, tuple[SpawnPoint, ...]]:
     """Return each map's spawn points from left to right. Raises PluginLoadError."""
     by_name = _by_any_name(kinds)
-    problems, buried = Problems(), Problems()
+    problems = Problems()
+    buried = Problems()
 
     def read(map_name: str) -> Iterator[SpawnPoint]:
-        tiles, counts = world.maps[map_name], Counter[str]()
+        tiles = world.maps[map_name]
+        counts = Counter[str]()
         for shape in (shape for shape in tiles.objects if shape.type in by_name):
-            kind, (x, y) = by_name[shape.type], shape.center
+            kind = by_name[shape.type]
+            x, y = shape.center
             label = f"map {map_name} at ({x:g}, {y:g}), object {shape.id} ({shape.type})"
             is_buried = tiles.floor_at(shape.center).nearest_free(x, y) is None
             if not (0 <= x < tiles.width and 0 <= y < tiles.height):
@@ -53,7 +56,8 @@ def read_spawn_points(
 
 def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> list[Spawn]:
     """Return the spawn points of a new chunk as they are stored. Raises MapError unless they fit."""
-    kinds, problems = _by_any_name(world.kinds), Problems()
+    kinds = _by_any_name(world.kinds)
+    problems = Problems()
     for name, _, _, fields in spawns:
         label = f"chunk.spawn({name!r:.80})"
         if name not in kinds:
@@ -70,7 +74,8 @@ def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> list[Spawn]:
 
 def generated_points(world: WorldKind, spawns: Sequence[Spawn]) -> Iterator[SpawnPoint]:
     """Yield the spawn points of a chunk. A stored one cannot be edited, so what no longer fits is ignored."""
-    kinds, counts = _spawnable(world.kinds), Counter[str]()
+    kinds = _spawnable(world.kinds)
+    counts = Counter[str]()
     required = {
         name: {key for key, field in kind.kind.fields.items() if field.default is REQUIRED} - SERVER_FIELDS
         for name, kind in kinds.items()

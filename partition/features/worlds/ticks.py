@@ -119,13 +119,15 @@ class WorldTicks:
         """The entities that wait to think, and when none did."""
         self._began_at = -inf
         """When the last tick began, on the dispatcher's clock."""
-        self._connect_slices, self._connect_by = 0, inf
+        self._connect_slices = 0
+        self._connect_by = inf
         self._early_ghosts_at = inf
         self._sweep_at = 0.0
 
     def clear(self) -> None:
         """Abandon the current tick, because the plugins have changed."""
-        self._work, self._inputs.is_tick_late = None, False
+        self._work = None
+        self._inputs.is_tick_late = False
         self._due_thinks.clear()
         self._tracking.clear()
         self._handlers.clear()
@@ -159,14 +161,16 @@ class WorldTicks:
         work = self._work = self._work or self._run_due()
         began = clock()
         for zone in work:
-            before, began = began, clock()
+            before = began
+            began = clock()
             if zone is not None:
                 zone.busy_s += began - before
             self._turn.end_if_large()
             if not has_time_left():
                 self._inputs.is_tick_late = began - self._began_at > self._period_s()
                 return
-        self._work, self._inputs.is_tick_late = None, False
+        self._work = None
+        self._inputs.is_tick_late = False
 
     def _resume_frames(self) -> None:
         """Send a new primary's snapshots in one slice, ahead of the work that the failover has piled up."""
@@ -257,15 +261,18 @@ class WorldTicks:
 
     def _inputs_until(self) -> float:
         """Return until when deferred inputs can delay the next tick, on the dispatcher's clock."""
-        now, longest_s = self._dispatcher.clock(), min(MAX_STRETCH * self._period_s(), SLOWEST_TICK_S)
+        now = self._dispatcher.clock()
+        longest_s = min(MAX_STRETCH * self._period_s(), SLOWEST_TICK_S)
         shortest_s = min(MIN_INPUT_SHARE * (now - self._began_at), SLOWEST_TICK_S)
         return max(self._began_at + longest_s, now + shortest_s)
 
     def _take_due_worlds(self) -> set[str]:
-        now, names = self._turn.now, set()
+        now = self._turn.now
+        names = set()
         active = {zone.world.name for zone in self._zones.awake.values()}
         for name, world in self._dispatcher.plugins.worlds.items():
-            due, period = self._due.get(name, 0.0), 1 / world.declared.hz
+            due = self._due.get(name, 0.0)
+            period = 1 / world.declared.hz
             if now >= due:
                 # At multiples of the period, when gateways forward the inputs and other groups tick too.
                 self._due[name] = (floor(now / period + 1e-3) + 1) * period - 1e-6
@@ -289,7 +296,8 @@ class WorldTicks:
         self._router.deliver_local()
         # AI updates that become due during this tick wait for the next, or one that returns 0 would never
         # let it end.
-        queue, now = zone.think_queue, self._turn.world_time
+        queue = zone.think_queue
+        now = self._turn.world_time
         while queue and queue[0][0] <= now:
             think_at, key = heappop(queue)
             thinker = zone.entries.get(key)
@@ -333,7 +341,8 @@ class WorldTicks:
         self._zones.with_arrivals.keep_only(self._zones.awake.keys())
         for zone in list(self._zones.loaded.values()):
             now = self._turn.world_time
-            zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
+            zone.load = zone.busy_s / SWEEP_INTERVAL_S
+            zone.busy_s = 0.0
             if zone.players:
                 self._handlers.take_lingering_offline(zone)
                 if zone.players:

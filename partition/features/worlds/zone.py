@@ -163,11 +163,14 @@ class Zone:
     def update(self, entity: Entity, kind: EntityKind, now: float) -> Entry:
         """Add one of the zone's own entities, or note its changes."""
         attributes = entity.__dict__
-        key, route = attributes["entity_id"], read_route(attributes["route"])
+        key = attributes["entity_id"]
+        route = read_route(attributes["route"])
         entry = self.entries.get(key) or self._add(str(key), kind, route)
         # The entity is new here, or was a ghost until its handover arrived.
         if not entry.body:
-            entry.body, entry.source, entry.epoch = entity._oid, "", entity.epoch
+            entry.body = entity._oid
+            entry.source = ""
+            entry.epoch = entity.epoch
             entry.user = str(attributes.get("user", ""))
             entry.bounds = NO_BOUNDS  # those of a ghost ignore the zone's borders
             self.expiring.pop(key, None)
@@ -178,7 +181,8 @@ class Zone:
                 )
             if attributes["place"] == self.region.place:
                 # Every transaction reads these strings, which stay in the CPU's cache if they are shared.
-                attributes["zone"], attributes["place"] = self.name, self.region.place
+                attributes["zone"] = self.name
+                attributes["place"] = self.region.place
         # `update_within_cell` recognizes the live object by this very `Ref`.
         entry.ref = key
         self._pack_changes(entry, attributes, route, kind.kind.visible)
@@ -247,7 +251,9 @@ class Zone:
 
     def mirror(self, originals: Iterable[Entry], neighbor: Zone) -> None:
         """Like `update_ghost`, for a neighbor in this group, whose rows and cells the ghosts take over."""
-        entries, unpublished, source = self.entries, self.unpublished, neighbor.name
+        entries = self.entries
+        unpublished = self.unpublished
+        source = neighbor.name
         is_faster = neighbor._top_speed > self._top_speed
         for original in originals:
             key = original.id
@@ -257,11 +263,16 @@ class Zone:
             if entry.bounds is not NO_BOUNDS or entry.source != source or entry.epoch != original.epoch:
                 if not self._claim_ghost(entry, original.epoch, source, original.user):
                     continue
-                entry.bounds, entry.ref = NO_BOUNDS, original.ref
+                entry.bounds = NO_BOUNDS
+                entry.ref = original.ref
                 self.moving.pop(key, None)
             if entry.row != original.row:
-                entry.route, entry.previous, entry.values = original.route, original.previous, original.values
-                entry.row, entry.item, entry.copy = original.row, original.item, None
+                entry.route = original.route
+                entry.previous = original.previous
+                entry.values = original.values
+                entry.row = original.row
+                entry.item = original.item
+                entry.copy = None
                 unpublished[key] = entry
                 if is_faster and not entry.kind.flight:
                     self._top_speed = max(self._top_speed, original.route.speed)
@@ -273,7 +284,9 @@ class Zone:
         # After a handover from zone A to B, A's last report can arrive here after B's first.
         if entry.body or (epoch < entry.epoch and entry.cell != NOWHERE):
             return False
-        entry.epoch, entry.source, entry.user = epoch, source, user
+        entry.epoch = epoch
+        entry.source = source
+        entry.user = user
         self.expiring.pop(entry.id, None)
         return True
 
@@ -285,7 +298,8 @@ class Zone:
     def remove(self, entry: Entry) -> None:
         """Take an entry out of the grid. It is forgotten once players have been told."""
         self._disown(entry)
-        entry.source, entry.bounds = "", NO_BOUNDS
+        entry.source = ""
+        entry.bounds = NO_BOUNDS
         self.moving.pop(entry.id, None)
         self.expiring.pop(entry.id, None)
         self._move(entry, NOWHERE)
@@ -299,7 +313,8 @@ class Zone:
             # A ghost passes from one neighbor to another. Until the second reports it, nobody else tracks
             # its cell.
             self.place(entry, now)
-        entry.source, entry.expires = destination, now + HANDOVER_GRACE_S
+        entry.source = destination
+        entry.expires = now + HANDOVER_GRACE_S
         self.expiring[entry.id] = entry
 
     def _disown(self, entry: Entry) -> None:
@@ -307,11 +322,13 @@ class Zone:
         if entry.body:
             if entry.is_asleep:
                 self._end_sleep(entry)
-            entry.body, entry.think_at = 0, inf
+            entry.body = 0
+            entry.think_at = inf
             self.unshared[entry.id] = entry
             self.leaving.pop(entry.id, None)
             self.crossing.pop(entry.id, None)
-            entry.crossings, entry.planned = (), None
+            entry.crossings = ()
+            entry.planned = None
             player = self.players.pop(entry.id, None)
             if player is not None:
                 self.unbind(player)
@@ -375,7 +392,8 @@ class Zone:
             right, bottom = left + size + 2 * CELL_HYSTERESIS, top + size + 2 * CELL_HYSTERESIS
             if (cell := column * COLUMN + row) != entry.cell:
                 self._move(entry, cell)
-            region, margin = self.region, HANDOVER_MARGIN
+            region = self.region
+            margin = HANDOVER_MARGIN
             is_inner = (
                 region.left < left and region.top < top and right < region.right and bottom < region.bottom
             )
@@ -410,7 +428,9 @@ class Zone:
         """Change the cell of an entry in all grids, and wake the sleepers that an avatar now sees."""
         if was_asleep := entry.is_asleep:
             self._end_sleep(entry)
-        key, before, entry.cell = entry.id, entry.cell, cell
+        key = entry.id
+        before = entry.cell
+        entry.cell = cell
         self.unpublished[key] = entry
         if entry.body:
             self.unshared[key] = entry
@@ -448,7 +468,8 @@ class Zone:
         """If no avatar sees an entity, postpone its AI update until one does, and return True."""
         if self.is_watched(entry.cell):
             return False
-        entry.think_at, entry.is_asleep = 0.0, True
+        entry.think_at = 0.0
+        entry.is_asleep = True
         self._asleep.setdefault(entry.cell, {})[entry.id] = entry
         return True
 
@@ -487,7 +508,8 @@ class Zone:
         # Entities may have walked this far out of their cells, or, for a time in the past, into them.
         drift = self._top_speed * (present - (now if now < self.placed_at else self.placed_at))
         reach = radius + _CELL_SLACK + (drift if drift < self._max_drift else self._max_drift)
-        size, found = self.cell_size, []
+        size = self.cell_size
+        found = []
         first = floor((x - reach) / size) * COLUMN + floor((y - reach) / size)
         for offset in _BLOCKS[floor((x + reach) / size) * COLUMN + floor((y + reach) / size) - first]:
             if first + offset in grid:
@@ -527,7 +549,8 @@ class Zone:
         present: float,
     ) -> list[Entity]:
         """Like `neighbors`, but slower, because it measures between the nearest tiles of both entities."""
-        found, size = [], entity.DECLARATION.size
+        found = []
+        size = entity.DECLARATION.size
         for entry in self.entries_around(
             cls, point, radius + self.world.overhang, present - min(now, self.placed_at)
         ):
@@ -539,7 +562,10 @@ class Zone:
 
     def entries_around(self, cls: Classes, point: Point, radius: float, past_s: float) -> list[Entry]:
         """Return at least those entries of a class that have recently been within `radius` of a point."""
-        grid, declared, size, (x, y) = self._grid_of(cls), self.world.declared, self.cell_size, point
+        grid = self._grid_of(cls)
+        declared = self.world.declared
+        size = self.cell_size
+        x, y = point
         drift = self._top_speed * (past_s + 1 / declared.hz)  # the cells of ghosts are a tick old
         reach = radius + _CELL_SLACK + min(drift, declared.zone_size)
         top, bottom = floor((y - reach) / size), floor((y + reach) / size) + 1

@@ -172,7 +172,8 @@ class ZoneRegistry:
 
     def index_within_cell(self, body: int, entity: Entity) -> bool:
         """Note the changes of an entity that has stayed in its cell, as most do, or else return False."""
-        zone, store = self.loaded.get(entity.zone), self._store
+        zone = self.loaded.get(entity.zone)
+        store = self._store
         if zone is None or not store.is_live(body, entity):
             return False
         now = zone.used_at = self._turn.world_time
@@ -223,7 +224,8 @@ class ZoneRegistry:
 
     def _forget_future(self, entity: Entity) -> None:
         """Restart a route that an earlier release has stored while the system clock was ahead."""
-        now, route = self._turn.world_time, read_route(entity.route)
+        now = self._turn.world_time
+        route = read_route(entity.route)
         if route.start > now + STEP_S:
             self._store.set_transient(entity._oid, "route", route.restarted(now))
         if entity.__dict__.get("cs_route_final_at", 0.0) > now:
@@ -231,7 +233,8 @@ class ZoneRegistry:
 
     def _fit_to_floors(self, entity: Entity) -> None:
         """Add or remove a route's elevations, if its map has gained or lost floors since it was stored."""
-        tiles, route = entity.DECLARATION.world.map_of(entity.place), read_route(entity.route)
+        tiles = entity.DECLARATION.world.map_of(entity.place)
+        route = read_route(entity.route)
         if isinstance(route, ElevatedRoute) != bool(tiles.contents.floors):
             points = [*route.origin, *(coordinate for _, point in route.corners() for coordinate in point)]
             fitted = tiles.floor_at(entity.spawn_position)._pack_route(route.start, route.speed, points)
@@ -239,14 +242,17 @@ class ZoneRegistry:
 
     def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry, since: float = 0.0) -> None:
         """Update an entity's crossings if it has a new route, from its start or a later time."""
-        now, route, former = self._turn.world_time, read_route(entity.route), entry.planned
+        now = self._turn.world_time
+        route = read_route(entity.route)
+        former = entry.planned
         if former is not None and former.data == route.data:
             return
         entry.planned = route
         if "areas" not in entry.kind.hooks:
             self.set_crossings(zone, entry, ())
             return
-        since, passed = max(since, route.start), []
+        since = max(since, route.start)
+        passed = []
         if former is None:
             # The entry is new, but the entity may have walked through an area during its handover or a
             # failover. Continue from the first crossing that was not handled.
@@ -282,7 +288,8 @@ class ZoneRegistry:
         if stored is None:
             return
         controller = player.controller = stored.controller
-        player.alone_since, player.needs_snapshot = min(stored.alone_since, self._turn.world_time), True
+        player.alone_since = min(stored.alone_since, self._turn.world_time)
+        player.needs_snapshot = True
         if controller is not None:
             zone.by_binding[controller.binding] = player
             if controller.tracked or player.tracked:
@@ -331,7 +338,8 @@ class ZoneRegistry:
         entity = self._read_if_entity(body)
         if entity is None or isinstance(entity, Avatar):
             return ""
-        world, stored = entity.DECLARATION.world, split_place(entity.place)[0]
+        world = entity.DECLARATION.world
+        stored = split_place(entity.place)[0]
         return "" if stored in world.maps else world.describe_missing_map(stored)
 
     def prepare(self, body: int) -> None:
@@ -352,7 +360,8 @@ class ZoneRegistry:
         point = read_route(entity.route).position(now)
         # The grid ignores height. With floors, the nearest entity in it may be far overhead, so the limit
         # applies only after `nearest_in_space` has measured again.
-        count, present = None if entity._cs_has_floors else limit, self._turn.world_time
+        count = None if entity._cs_has_floors else limit
+        present = self._turn.world_time
         if zone.world.overhang and (entity.DECLARATION.size or zone.finds_large(cls)):
             found = zone.neighbors_by_footprint(entity, point, cls, radius, count, now, present)
         else:

@@ -16,7 +16,9 @@ from connserver.world.maps.scene import HEIGHT_STEPS, Marker, Scene
 
 def to_object(number: int, marker: Marker, scene: Scene) -> MapObject:
     """Return the object of a marker, in units from the map's corner."""
-    (x, _, z), width, depth = marker.at, float(marker.size[0]), float(marker.size[-1])
+    x, _, z = marker.at
+    width = float(marker.size[0])
+    depth = float(marker.size[-1])
     bounds = x - scene.origin[0] - width / 2, z - scene.origin[2] - depth / 2, width, depth
     shape: Shape = "rectangle" if width and depth else "point"
     return MapObject(number, marker.name, marker.type, "markers", *bounds, marker.properties, shape)

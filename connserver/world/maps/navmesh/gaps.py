@@ -23,13 +23,16 @@ def find_gaps(triangles: Floats, parts: Indexes, margin: float) -> Floats:
         return np.empty((0, 4, 3))
     edges, parts = _outer_edges(triangles, parts)
     ones, others = _nearby_pairs(edges, parts, margin)
-    start, along = edges[ones, 0], edges[ones, 1] - edges[ones, 0]
+    start = edges[ones, 0]
+    along = edges[ones, 1] - edges[ones, 0]
     length = np.linalg.norm(along, axis=1)
     along /= length[:, None]
     projected = ((edges[others] - start[:, None]) * along[:, None]).sum(axis=2)
     clipped = projected.clip(0, length[:, None])
     rows = abs(clipped[:, 1] - clipped[:, 0]) > MIN_OVERLAP
-    projected, clipped, opposite = projected[rows], clipped[rows], edges[others[rows]]
+    projected = projected[rows]
+    clipped = clipped[rows]
+    opposite = edges[others[rows]]
     near = start[rows, None] + clipped[:, :, None] * along[rows, None]
     fractions = (clipped - projected[:, :1]) / np.diff(projected)
     far = opposite[:, :1] + fractions[:, :, None] * np.diff(opposite, axis=1)
@@ -51,7 +54,8 @@ def _outer_edges(triangles: Floats, parts: Indexes) -> tuple[Floats, Indexes]:
 
 def _nearby_pairs(edges: Floats, parts: Indexes, margin: float) -> tuple[Indexes, Indexes]:
     """Return at least the pairs of edges of different parts that come within `margin`, seen from above."""
-    start, along = edges[:, 0, :2], edges[:, 1, :2] - edges[:, 0, :2]
+    start = edges[:, 0, :2]
+    along = edges[:, 1, :2] - edges[:, 0, :2]
     steps = np.linalg.norm(along, axis=1).astype(np.int32) + 1
     edge, step = expand_ranges(np.zeros_like(steps), steps)
     # Points are at most a unit apart, so for nearby edges, two squares of this size overlap in some cell.

@@ -89,7 +89,8 @@ class _Scene:
     """Collects the regions and markers of a scene, and the names of the nodes that it cannot read."""
 
     def __init__(self, sections: list[_Section], path: Path) -> None:
-        self._sections, self._path = sections, path
+        self._sections = sections
+        self._path = path
         self._resources = {(each.tag, each.attributes.get("id")): each for each in sections}
         self._mesh = Mesh(np.empty((0, 3, 3)), np.empty(0, np.intp))
         self._loaded: dict[str, Floats] = {}
@@ -119,7 +120,9 @@ class _Scene:
         self._notes.setdefault((noun, text), []).append(name)
 
     def _read_node(self, node: _Section, placement: _Placement) -> None:
-        kind, name, values = node.attributes.get("type"), node.attributes["name"], node.values
+        kind = node.attributes.get("type")
+        name = node.attributes["name"]
+        values = node.values
         if "parent" not in node.attributes and "metadata/edge_connection_margin" in values:
             self._mesh.edge_margin = float(values["metadata/edge_connection_margin"])
             if not 0 <= self._mesh.edge_margin <= MAX_EDGE_MARGIN:
@@ -146,7 +149,8 @@ class _Scene:
                 self._mesh.markers.append(_marker(node, placement.transform))
 
     def _add_region(self, node: _Section, transform: Floats) -> None:
-        name, reference = node.attributes["name"], node.values["navigation_mesh"]
+        name = node.attributes["name"]
+        reference = node.values["navigation_mesh"]
         if reference not in self._loaded:
             tag = "ext_resource" if reference.startswith("Ext") else "sub_resource"
             resource = self._resources[tag, reference.split('"')[1]]
@@ -184,7 +188,8 @@ class _Scene:
 def _find_copy(original: str, scene: Path) -> Path:
     """Return the file in or below a scene's directory that shares the longest ending with a project path."""
     *folders, name = original.split("/")[-MAX_PATH_PARTS:]
-    path, ending = scene.with_name(name), Path(name)
+    path = scene.with_name(name)
+    ending = Path(name)
     for folder in takewhile(_FOLDER.fullmatch, reversed(folders)):
         ending = folder / ending
         with suppress(OSError):  # such as a name that is too long
@@ -219,12 +224,15 @@ def _nodes(sections: list[_Section]) -> Iterator[tuple[_Section, _Placement]]:
     """Yield each node with its placement."""
     placements: dict[str, _Placement] = {}
     for node in (section for section in sections if section.tag == "node"):
-        local, parent, name = np.identity(4), node.attributes.get("parent"), node.attributes["name"]
+        local = np.identity(4)
+        parent = node.attributes.get("parent")
+        name = node.attributes["name"]
         placement = _Placement(local)
         if _SPATIAL_TYPE.fullmatch(node.attributes.get("type", "Node3D")):
             if node.values.get("transform", "").startswith("Transform3D"):
                 numbers = _numbers(node.values["transform"])
-                local[:3, :3], local[:3, 3] = np.reshape(numbers[:9], (3, 3)), numbers[9:]
+                local[:3, :3] = np.reshape(numbers[:9], (3, 3))
+                local[:3, 3] = numbers[9:]
             is_exact = node.values.keys().isdisjoint(_TRANSFORM_PARTS)
             placement = _Placement(local, is_exact)
             if parent and not node.flag("top_level", False):
@@ -261,7 +269,8 @@ def _marker(node: _Section, transform: Floats) -> Marker:
             with suppress(ValueError):
                 options[key.removeprefix("metadata/")] = json.loads(value.removeprefix("&"), strict=False)
     size = _numbers(node.values.get("metadata/size", "Vector2(0, 0)"))
-    kind, name = options.pop("type", None), options.get("name", "")
+    kind = options.pop("type", None)
+    name = options.get("name", "")
     if not (isinstance(kind, str) and isinstance(name, str) and len(size) in (2, 3) and min(size) >= 0):
         raise MapError(
             f"the marker {node.attributes['name']!r:.80} has invalid metadata; make `type` and `name` "

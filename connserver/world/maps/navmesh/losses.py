@@ -57,7 +57,8 @@ class Losses:
         self, fragments: Fragments, islands: Indexes, is_kept: Mask, markers: Sequence[Marker]
     ) -> None:
         """Warn about the islands without an entrance. `islands` and `is_kept` are by triangle."""
-        mesh, triangles = self._mesh, self._mesh.triangles[:, :, _HEIGHT_LAST]
+        mesh = self._mesh
+        triangles = self._mesh.triangles[:, :, _HEIGHT_LAST]
         is_loaded = np.zeros_like(is_kept)  # the option `heights` leaves the others out on purpose
         is_loaded[fragments.triangle] = True
         # For each triangle: its area as seen from above, and that of its whole island.
@@ -86,7 +87,8 @@ class Losses:
 
     def _stranded(self, fragments: Fragments, is_lost: Mask, markers: Sequence[Marker]) -> list[Marker]:
         """Return the spawn points whose nearest ground, straight up or down, is lost."""
-        (left, base, top), resolution = self._scene.origin, self._scene.resolution
+        left, base, top = self._scene.origin
+        resolution = self._scene.resolution
         markers = [marker for marker in markers if not any(marker.size)]  # points, not areas
         xs, ys, zs = np.array([marker.at for marker in markers], np.float64).reshape(-1, 3).clip(-1e6, 1e6).T
         columns, rows = (np.floor(at * resolution).astype(np.int64) for at in (xs - left, zs - top))
@@ -103,7 +105,8 @@ class Losses:
 
     def centers(self, tiles: Indexes) -> tuple[Floats, Floats]:
         """Return the x and z that tiles have in the scene."""
-        (rows, columns), (left, _, top) = np.divmod(tiles, self._columns), self._scene.origin
+        rows, columns = np.divmod(tiles, self._columns)
+        left, _, top = self._scene.origin
         return left + (columns + 0.5) / self._scene.resolution, top + (rows + 0.5) / self._scene.resolution
 
     def _report(self, points: Floats, reason: str) -> None:

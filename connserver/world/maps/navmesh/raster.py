@@ -24,7 +24,8 @@ class Raster:
 
     def __init__(self, fragments: Fragments, columns: int, rows: int, resolution: int) -> None:
         self._columns = columns
-        size, tile = columns * (rows + 1) + 1, fragments.tile
+        size = columns * (rows + 1) + 1
+        tile = fragments.tile
         self.free, self._is_on_mesh, self._right, self._down = np.zeros((4, size), np.bool_)
         self.free[tile] = True
         self._is_on_mesh[tile[fragments.covers_center]] = True
@@ -55,7 +56,8 @@ class Raster:
 
     def _unlinked(self) -> tuple[Indexes, Indexes]:
         """Return the pairs of free neighbors without a link."""
-        free, columns = self.free, self._columns
+        free = self.free
+        columns = self._columns
         left = np.flatnonzero(free & np.roll(free, -1) & ~self._right)
         left = left[left % columns != columns - 1]
         upper = np.flatnonzero(free & np.roll(free, -columns) & ~self._down)
@@ -63,7 +65,9 @@ class Raster:
 
     def _thin(self, candidates: Indexes) -> None:
         """Remove those of some tiles whose neighbors stay linked around them."""
-        right, down, columns = self._right, self._down, self._columns
+        right = self._right
+        down = self._down
+        columns = self._columns
         # Tiles of one parity are not neighbors, so they can be removed together.
         parity = candidates % columns % 2 + candidates // columns % 2 * 2
         for turn in range(4 * THINNING_PASSES):

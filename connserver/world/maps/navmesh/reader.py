@@ -66,7 +66,9 @@ class MeshOptions:
 
     def check(self) -> None:
         """Raise `MapError` if one is invalid."""
-        markers, origin, heights = self.markers, self.origin, self.heights
+        markers = self.markers
+        origin = self.origin
+        heights = self.heights
         if not (isinstance(markers, Sequence) and all(isinstance(marker, Marker) for marker in markers)):
             raise MapError('`markers` must be a list such as [Marker("start", (x, y, z))]')
         if type(self.resolution) is not int or self.resolution not in RESOLUTIONS:
@@ -103,7 +105,8 @@ def read_mesh(path: Path) -> Mesh:
 
 class _Builder:
     def __init__(self, mesh: Mesh, options: MeshOptions) -> None:
-        self._mesh, self._options = mesh, options
+        self._mesh = mesh
+        self._options = options
         self._lowest, self._highest = options.heights or (-np.inf, np.inf)
         markers = [*mesh.markers, *options.markers]
         if len(markers) > MAX_OBJECTS:
@@ -127,7 +130,8 @@ class _Builder:
         """Choose the map's origin and size."""
         default = floor(low[0] / ORIGIN_STEP) * ORIGIN_STEP, floor(low[1] / ORIGIN_STEP) * ORIGIN_STEP
         origin: tuple[int, int] = self._options.origin or default
-        self._left, self._top, self._base = origin[0], origin[1], floor(low[2]) - 1
+        self._left, self._top = origin[0], origin[1]
+        self._base = floor(low[2]) - 1
         if self._left > low[0] or self._top > low[1]:
             raise MapError(
                 f"the mesh begins at x = {low[0]:g} and z = {low[1]:g}, before `origin`; extend a map "
@@ -172,14 +176,16 @@ class _Builder:
                 (self._lowest <= fragments.height) & (fragments.height <= self._highest)
             )
         first, second = pairs_of(fragments.tile)
-        connected, triangle = are_connected(self._triangles, fragments, first, second), fragments.triangle
+        connected = are_connected(self._triangles, fragments, first, second)
+        triangle = fragments.triangle
         joints = triangle[first[connected]], triangle[second[connected]]
         islands = label_components(len(self._triangles), *joints)
         entrances = self._find_entrances(fragments.tile, fragments.height)
         is_kept = np.isin(islands, islands[triangle[entrances]])
         self._losses.report_islands(fragments, islands, is_kept, self._markers)
         kept = is_kept[triangle]
-        numbers, pairs = kept.cumsum(dtype=np.int32) - 1, kept[first] & kept[second]
+        numbers = kept.cumsum(dtype=np.int32) - 1
+        pairs = kept[first] & kept[second]
         return fragments.select(kept), numbers[first[pairs]], numbers[second[pairs]], connected[pairs]
 
     def _build_single_floor(self, raster: Raster, objects: list[MapObject]) -> Contents:
@@ -264,7 +270,8 @@ class _Builder:
         if not any(marker.type == "start" for marker in self._markers):
             within = " within `heights`" if self._options.heights else ""
             raise MapError(f'it has no start point{within}; pass markers=[Marker("start", (x, y, z))]')
-        nearest, resolution = [], self._options.resolution
+        nearest = []
+        resolution = self._options.resolution
         for marker in (marker for marker in self._markers if marker.type in ENTRANCES):
             x, y, z = marker.at
             rows = np.clip(
@@ -285,7 +292,8 @@ class _Builder:
 def _drop_vertical(mesh: Mesh) -> None:
     """Remove the triangles that cover nothing."""
     is_ground = abs(normals(mesh.triangles)[:, 1]) > 1e-9
-    mesh.triangles, mesh.regions = mesh.triangles[is_ground], mesh.regions[is_ground]
+    mesh.triangles = mesh.triangles[is_ground]
+    mesh.regions = mesh.regions[is_ground]
 
 
 def _join_regions(mesh: Mesh) -> None:

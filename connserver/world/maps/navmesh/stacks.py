@@ -40,7 +40,8 @@ class Stacks:
         is_close = abs(levels[joints[0]] - levels[joints[1]]) < MIN_HEADROOM
         labels = label_components(len(levels), joints[0][is_close], joints[1][is_close])
         firsts, patches = np.unique(labels, return_inverse=True)
-        is_on_mesh, level = np.zeros(len(firsts), np.bool_), np.zeros(len(firsts), np.int32)
+        is_on_mesh = np.zeros(len(firsts), np.bool_)
+        level = np.zeros(len(firsts), np.int32)
         is_on_mesh[patches[fragments.covers_center]] = True
         decides = fragments.covers_center | ~is_on_mesh[patches]
         np.maximum.at(level, patches[decides], levels[decides])
@@ -51,7 +52,9 @@ class Stacks:
         cluster = np.append(0, is_apart.cumsum())
         candidates = np.flatnonzero(is_on_mesh[order] | (np.bincount(cluster)[cluster] == 1))
         chosen = order[candidates[np.diff(cluster[candidates], append=-1) != 0]]
-        self.tiles, self.levels, self._is_on_mesh = tile[chosen], level[chosen], is_on_mesh[chosen]
+        self.tiles = tile[chosen]
+        self.levels = level[chosen]
+        self._is_on_mesh = is_on_mesh[chosen]
         numbers = np.full(len(firsts), -1, np.int32)
         numbers[chosen] = np.arange(len(chosen))
         self.cramped = fragments.select((numbers[patches] < 0) & fragments.covers_center)
@@ -67,10 +70,8 @@ class Stacks:
             order = order[np.argsort(rises[order], kind="stable")]
             for ends in (ones, others):  # a node keeps its flattest joint on each side
                 order = order[np.sort(np.unique(ends[order], return_index=True)[1])]
-            self._joined[side, ones[order]], self._joined[side ^ 2, others[order]] = (
-                others[order],
-                ones[order],
-            )
+            self._joined[side, ones[order]] = others[order]
+            self._joined[side ^ 2, others[order]] = ones[order]
 
     def carve(self) -> None:
         """Remove the nodes that are off the mesh, and one of any two that are linked without a joint."""

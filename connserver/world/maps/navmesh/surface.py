@@ -163,7 +163,8 @@ def _edges_cross(b: Floats, c: Floats, d: Floats) -> Mask:
 
 
 def _height_of_nearest_edge(triangles: Floats, x: Floats, y: Floats) -> Floats:
-    heights, shortest = np.zeros(len(x)), np.full(len(x), np.inf)
+    heights = np.zeros(len(x))
+    shortest = np.full(len(x), np.inf)
     for corner in range(3):
         x0, y0, base = triangles[:, corner].T
         dx, dy, rise = (triangles[:, corner - 1] - triangles[:, corner]).T

@@ -37,7 +37,8 @@ def read_file(path: Path, kind: type[Record]) -> Record:
         data = path.read_bytes().removeprefix(BOM_UTF8).lstrip()
         if data.startswith(b"<"):
             root = parse_xml(data)
-            actual, document = root.tag, translate(root)
+            actual = root.tag
+            document = translate(root)
         else:
             document = msgspec.json.decode(data, type=dict[str, object])
             modernize(document)

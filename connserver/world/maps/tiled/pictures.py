@@ -26,7 +26,8 @@ class Picture:
     @property
     def size(self) -> Point:
         """The size of the tile's image, or of a cell if the file does not state it."""
-        tile, tileset = self.tile, self.tileset
+        tile = self.tile
+        tileset = self.tileset
         width, height = (0, 0) if tile.image else (tileset.tilewidth, tileset.tileheight)
         return (
             tile.width or tile.imagewidth or width or self.grid[0],
@@ -36,14 +37,16 @@ class Picture:
     def on_tile_layer(self) -> list[Outline] | None:
         """Return what the tile blocks, from the top left of its cell, or None if that is just the cell."""
         width, height = self.grid if self.tileset.tilerendersize == "grid" else self.size
-        is_large, offset = width > self.grid[0] or height > self.grid[1], self.tileset.tileoffset
+        is_large = width > self.grid[0] or height > self.grid[1]
+        offset = self.tileset.tileoffset
         if not (is_large or offset.x or offset.y):
             return None
         return self.outlines((0, self.grid[1] - height, width, height), use_shapes=is_large)
 
     def outlines(self, box: tuple[float, float, float, float], *, use_shapes: bool) -> list[Outline]:
         """Return the collision shapes, or else the whole image, as drawn into (left, top, width, height)."""
-        (left, top, width, height), (image_width, image_height) = box, self.size
+        left, top, width, height = box
+        image_width, image_height = self.size
         scale_x, scale_y = width / image_width, height / image_height
         if self.tileset.fillmode == "preserve-aspect-fit":
             scale_x = scale_y = min(scale_x, scale_y)

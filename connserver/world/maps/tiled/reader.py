@@ -79,7 +79,8 @@ def _build(
         )
     placed = list(_place(source.layers, PlacedLayer(Layer()), solid_names))
     _check_names(placed, solid_names or (), problems)
-    tilesets, tile_size = Tilesets(source.tilesets, folder, problems), (source.tilewidth, source.tileheight)
+    tilesets = Tilesets(source.tilesets, folder, problems)
+    tile_size = (source.tilewidth, source.tileheight)
     tile_layers = [(layer, _blocks(source, layer)) for layer in placed if layer.source.type == "tilelayer"]
     blocks = [block for _, layer_blocks in tile_layers for block in layer_blocks]
     left, top, width, height = _bounds(source, blocks)
@@ -102,7 +103,8 @@ def _build(
             is_solid[id(layer.source)] = collision.add_tiles(gids, offset, layer.solid, layer.opaque)
         if layer.visible:
             visible.append(layers.Layer(layer.source.name, gids))
-    templates, objects = Templates(folder, tilesets, problems), []
+    templates = Templates(folder, tilesets, problems)
+    objects = []
     for layer in placed:
         offset = layer.offset[0] - left * tile_size[0], layer.offset[1] - top * tile_size[1]
         for instance in map(templates.apply, layer.source.objects):
@@ -162,7 +164,8 @@ def _place(
 ) -> Iterator[PlacedLayer]:
     """Yield the layers and groups within a group, from the bottom one up."""
     for layer in members:
-        properties, name = layer.values(), layer.name.lower()
+        properties = layer.values()
+        name = layer.name.lower()
         if solid_names is None:
             solid = first_set(flag(properties, *SOLID_PROPERTIES), name in SOLID_LAYER_NAMES or group.solid)
         else:
@@ -214,6 +217,7 @@ def _bounds(source: Map, blocks: Sequence[Block]) -> tuple[int, int, int, int]:
 
 def _paste(target: NDArray[np.uint32], tiles: NDArray[np.uint32], x: int, y: int) -> None:
     """Copy `tiles` to (x, y), except for those outside the target."""
-    tiles, x, y = tiles[max(0, -y) :, max(0, -x) :], max(0, x), max(0, y)
+    tiles = tiles[max(0, -y) :, max(0, -x) :]
+    x, y = max(0, x), max(0, y)
     window = target[y : y + tiles.shape[0], x : x + tiles.shape[1]]
     window[:] = tiles[: window.shape[0], : window.shape[1]]

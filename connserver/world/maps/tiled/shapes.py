@@ -35,7 +35,8 @@ class Outline(NamedTuple):
 
     def placed_as(self, source: Object, offset: Point = (0, 0)) -> Outline:
         """Return the outline with an object's rotation and position."""
-        angle, x, y = radians(source.rotation or 0), source.x + offset[0], source.y + offset[1]
+        angle = radians(source.rotation or 0)
+        x, y = source.x + offset[0], source.y + offset[1]
         is_tilted = (source.rotation or 0) % 90 != 0 and self.shape in ("rectangle", "ellipse")
         cosine, sine = cos(angle), sin(angle)
         points = [(x + u * cosine - v * sine, y + u * sine + v * cosine) for u, v in self.points]
@@ -59,7 +60,8 @@ def convert_object(
     As in Tiled's coordinates, a tileset's drawing offset does not move the object. Stored spawn points are
     identified by that position.
     """
-    width, height, left, top, tile = source.width or 0, source.height or 0, 0.0, 0.0, Tile(id=0)
+    width, height, left, top = source.width or 0, source.height or 0, 0.0, 0.0
+    tile = Tile(id=0)
     if source.gid:
         tileset, tile = tilesets.find(source.gid)
         left, top, width, height = tile_box(source, tileset, tile)

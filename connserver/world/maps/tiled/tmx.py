@@ -14,7 +14,9 @@ LAYER_TYPES: Final = {"layer": "tilelayer", "objectgroup": "objectgroup", "group
 
 def parse_xml(data: bytes) -> Element:
     """Parse a document. Entity declarations are refused, because they can expand without bound."""
-    builder, parser, count = TreeBuilder(), expat.ParserCreate(), 0
+    builder = TreeBuilder()
+    parser = expat.ParserCreate()
+    count = 0
 
     def start(tag: str, attributes: dict[str, str]) -> None:
         nonlocal count
@@ -60,7 +62,8 @@ def translate(element: Element) -> dict[str, object]:
                 record["data"] = _tiles(child)
         elif tag == "image":
             record["image"] = child.get("source", "")
-            record["imagewidth"], record["imageheight"] = child.get("width", 0), child.get("height", 0)
+            record["imagewidth"] = child.get("width", 0)
+            record["imageheight"] = child.get("height", 0)
         elif tag in ("polygon", "polyline"):
             pairs = child.get("points", "").split()
             lists[tag] = [dict(zip("xy", pair.split(","), strict=True)) for pair in pairs]

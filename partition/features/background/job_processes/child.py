@@ -62,7 +62,8 @@ class Child:
         with self._lock:  # the thread must not reap it meanwhile, which would free its ID for another process
             if self._pid:
                 system.kill_process_group(self._pid)
-            self._pid, self._is_killed = 0, True
+            self._pid = 0
+            self._is_killed = True
         self._runs.put(None)
 
     def _supervise(self) -> None:

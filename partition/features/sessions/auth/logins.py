@@ -380,7 +380,8 @@ def address_in(body: Message) -> str:
 def _grant_in(login: Value) -> LoginGrant:
     if not isinstance(login, dict):
         return LoginGrant()
-    until, claims = login.get("until"), login.get("claims")
+    until = login.get("until")
+    claims = login.get("claims")
     return LoginGrant(
         frozenset(_names_in(login.get("roles"))),
         until if isinstance(until, (int, float)) else inf,

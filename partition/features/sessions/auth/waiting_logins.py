@@ -94,7 +94,9 @@ class WaitingLogins:
         self, binding: Binding, kind: int, sequence: int, body: bytes, must_wait: LoginMustWait
     ) -> None:
         """Hold a request, and start the work that it waits for."""
-        now, work, is_http = self._core.turn.now, must_wait.work, kind == RequestKind.HTTP
+        now = self._core.turn.now
+        work = must_wait.work
+        is_http = kind == RequestKind.HTTP
         requests = {sequence: (kind, body)}
         wait = _WorkWait(
             binding=binding,
@@ -116,7 +118,8 @@ class WaitingLogins:
 
     def hold(self, binding: Binding, kind: int, sequence: int, body: bytes, obstacle: Blocked) -> None:
         """Hold a request until its obstacle is gone or has stalled."""
-        core, finished = self._core, self._logins.finished
+        core = self._core
+        finished = self._logins.finished
         wait = _Wait(
             binding, core.turn.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished, self._logins.waited
         )
@@ -192,12 +195,14 @@ class WaitingLogins:
         """Run the held requests in order. Only the first sees the result for which it has waited."""
         if self.waits.get(wait.binding) is not wait:
             return
-        core, requests = self._core, wait.requests
+        core = self._core
+        requests = wait.requests
         logins = self._logins
         self._drop(wait)
         logins.finished = wait.finished
         logins.waited = wait.waited
-        ticks, is_out_of_time = core.ticks, False
+        ticks = core.ticks
+        is_out_of_time = False
         until = ticks.clock() + SHARE_S
         for sequence, (kind, body) in requests.items():
             if is_out_of_time and kind == RequestKind.CALL and core.sessions.at(*wait.binding):

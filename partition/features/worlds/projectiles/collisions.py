@@ -28,7 +28,8 @@ def contacts(
         x, y = _offset(course, route, begin)
         end_x, end_y = _offset(course, route, end)
         dx, dy = end_x - x, end_y - y
-        square, approach = dx * dx + dy * dy, -(x * dx + y * dy)
+        square = dx * dx + dy * dy
+        approach = -(x * dx + y * dy)
         discriminant = approach * approach - square * (x * x + y * y - radius * radius)
         if not square or approach < -ROUNDING * sqrt(square) or discriminant < 0.0:
             continue

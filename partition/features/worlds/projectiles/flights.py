@@ -84,7 +84,8 @@ class Flights:
         world = self._dispatcher.plugins.worlds.get(world_of(launch.zone))
         if world is None:
             return  # the shooter is offline
-        zone, origin = self._zones.loaded.get(launch.zone), read_route(launch.course).origin
+        zone = self._zones.loaded.get(launch.zone)
+        origin = read_route(launch.course).origin
         region = zone.region if zone is not None else None
         if region is None or region.place != launch.place or not region.holds(*origin):
             region = region_at(world.declared, launch.place, *origin)  # the handler has teleported it
@@ -99,10 +100,13 @@ class Flights:
             self._router.send_volatile(region.address, start)
 
     def _start(self, start: StartFlight) -> None:
-        zone, launch, now = self._zones.get_if_local(start.zone), start.launch, self._turn.world_time
+        zone = self._zones.get_if_local(start.zone)
+        launch = start.launch
+        now = self._turn.world_time
         if zone is None or zone.world.row_format != start.row_format:
             return
-        kind, course = zone.world.kinds[launch.kind], read_route(launch.course)
+        kind = zone.world.kinds[launch.kind]
+        course = read_route(launch.course)
         if kind.flight is not None and len(zone.flights) < MAX_FLIGHTS:
             key = f"{self._dispatcher.random.getrandbits(64):016x}"
             entry = zone.show_projectile(key, kind, course, launch.values, now)
@@ -122,7 +126,8 @@ class Flights:
 
     def advance(self, zone: Zone) -> Iterator[Zone]:
         """Test the paths that a zone's projectiles have flown since the last tick."""
-        world, place = zone.world, zone.region.place
+        world = zone.world
+        place = zone.region.place
         tiles = world.declared.maps[split_place(place)[0]]
         if world.declared.editable:
             tiles = self._zones.terrains.get(world, place).in_units
@@ -141,7 +146,9 @@ class Flights:
 
     def _fly(self, zone: Zone, flight: Flight, tiles: TileMap, unheard: list[Region]) -> None:
         """Advance a projectile to the present. `unheard`: the neighbors whose ghosts have yet to arrive."""
-        now, course, former_end = self._turn.world_time, flight.course, flight.end
+        now = self._turn.world_time
+        course = flight.course
+        former_end = flight.end
         if not flight.ticks or zone.world.declared.editable:
             _find_wall(flight, tiles)
         # An unloaded chunk only looks like a wall, and a target across the border may still be missing.
@@ -154,7 +161,8 @@ class Flights:
             time, target = _first_target(zone, flight, tiles, now)
             flight.checked_until = max(now, course.start)
             if target is not None or now >= flight.end:
-                flight.end, flight.has_ended = min(time, flight.end), True
+                flight.end = min(time, flight.end)
+                flight.has_ended = True
                 self._send_hit(zone, flight, tiles, target)
         if flight.end != former_end:
             entry = flight.entry
@@ -174,7 +182,9 @@ class Flights:
         self, flight: Flight, to: Region, target: str, method: Method | None, arguments: Message
     ) -> None:
         if method is not None:
-            start, entry, point = flight.start, flight.entry, flight.course.position(flight.end)
+            start = flight.start
+            entry = flight.entry
+            point = flight.course.position(flight.end)
             arguments["impact"] = pack_impact(start.launch, entry.kind.kind.name, entry.id, point)
             message = EntityMessage(
                 zone=to.name,
@@ -190,14 +200,16 @@ class Flights:
 def _find_wall(flight: Flight, tiles: TileMap) -> None:
     """Let a flight end just before the first wall on the rest of its course."""
     course = flight.course
-    gap_s, (x, y) = ROUNDING / course.speed, course.origin
+    gap_s = ROUNDING / course.speed
+    x, y = course.origin
     if not flight.ticks and not tiles.floor_at(course.origin).line_of_sight(x, y, x, y):
         # It starts inside something opaque, such as the tower that has shot it, which must not stop it.
         flight.in_open_from = course.exit_time(*flight.cover, course.start) + gap_s
     since = max(flight.checked_until, flight.in_open_from)
     found = wall_ahead(tiles, course, since) if since < course.end else None
     if found is None:
-        flight.end, flight.wall = course.end, None
+        flight.end = course.end
+        flight.wall = None
         return
     fraction, wall = found
     if wall != flight.wall:
@@ -207,11 +219,14 @@ def _find_wall(flight: Flight, tiles: TileMap) -> None:
 
 def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tuple[float, Entry | None]:
     """Return the first entity that a projectile has hit since it was last checked, and when."""
-    course, launch, radius = flight.course, flight.start.launch, flight.kind.declared.radius
+    course = flight.course
+    launch = flight.start.launch
+    radius = flight.kind.declared.radius
     since, until = flight.checked_until, min(now, flight.end)
     wall = flight.wall if now >= flight.end else None
     # The candidates are in a circle around the middle of the stretch that it has flown.
-    middle, half_s = (since + until) / 2, abs(until - since) / 2
+    middle = (since + until) / 2
+    half_s = abs(until - since) / 2
     center = course.position(middle)
     margin = radius if wall is None else max(radius, 1.0)  # the wall itself may be an entity
     reach = course.speed * half_s + margin + 1.5 * zone.world.overhang

@@ -41,9 +41,12 @@ STALE_BLOCKERS_LOCAL: Final = 0xD_0001
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     """Return the tiles that an entity covers, by chunk. Those beyond the map's edge are left out."""
-    declared, (x, y) = entity.DECLARATION, read_route(entity.route).destination
-    tiles, (width, height) = declared.world.map_of(entity.place), declared.size or ONE_SQUARE
-    n, name = tiles.resolution, declared.listed_as(entity._cs_is_blocking())
+    declared = entity.DECLARATION
+    x, y = read_route(entity.route).destination
+    tiles = declared.world.map_of(entity.place)
+    width, height = declared.size or ONE_SQUARE
+    n = tiles.resolution
+    name = declared.listed_as(entity._cs_is_blocking())
     rows = range(int(y) * n, min(int(y) + height, tiles.height) * n)
     columns = range(int(x) * n, min(int(x) + width, tiles.width) * n)
     view = floors_of(tiles.floor_at(read_route(entity.route).destination))
@@ -150,7 +153,8 @@ class BlockerReports:
 
     def _drop_in(self, world: str, partition: int) -> int:
         """Clean up the chunks of one partition, and return their number."""
-        (kinds, maps), oids = self._reported_in(world), self._store.ids_in(chunk_kind(world), partition)
+        kinds, maps = self._reported_in(world)
+        oids = self._store.ids_in(chunk_kind(world), partition)
         for oid in oids:
             if chunk := self._objects.get(oid, _Listing, chunk_kind(world)):
                 kept = kinds if split_place(chunk.place)[0] in maps else ()

@@ -63,7 +63,8 @@ class TileDraft(Struct, eq=False):
         """Return a chunk on which the handler's result depends, or make the handler wait for it."""
         if (chunk := terrain.chunk_at(key)) is not None:
             return chunk
-        context, method = self._context, self._context.method
+        context = self._context
+        method = self._context.method
         if (method.attribute == "think" or method.name in MOVES) and not context.transaction.borrowed:
             self._block(DataMissing())  # the next tick repeats these, which is cheaper than a transaction
         if (chunk := terrain.chunk_at(key, wait=True)) is not None:
@@ -95,7 +96,8 @@ class TileDraft(Struct, eq=False):
                 'of a character is ord("#")'
             )
         key, index = locate(column, row)
-        changes, base = self._edit(terrain, key), terrain.loaded[key].base
+        changes = self._edit(terrain, key)
+        base = terrain.loaded[key].base
         if (name := terrain.layers[layer]) not in changes:
             changes[name] = [None] * CHUNK_AREA
         changes[name][index] = None if tile == base.layers[layer][index] else tile
@@ -154,12 +156,14 @@ class TileDraft(Struct, eq=False):
         if not all(self._is_current(oid) for oid, _ in names.values()):
             self._block(MustBorrow(dict(names.values())))
         for (terrain, key), changes in self._changes.items():
-            loaded, packed = terrain.loaded[key], pack_changes(terrain.ids.to_stored(changes))
+            loaded = terrain.loaded[key]
+            packed = pack_changes(terrain.ids.to_stored(changes))
             blockers = pack_blockers(self._blockers[terrain, key])
             if packed == loaded.data.changes and blockers == loaded.data.blockers:
                 continue
             stored = self._open(*names[terrain, key])
-            stored.changes, stored.blockers = packed, blockers
+            stored.changes = packed
+            stored.blockers = blockers
             if terrain.contents.generate is not None and (not stored.ground or loaded.base.is_extended):
                 stored.ground = loaded.base.pack_as_ground(terrain.layers, terrain.ids)
 

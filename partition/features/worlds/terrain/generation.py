@@ -103,7 +103,8 @@ class Generation:
         if self.uses_thread:
             # Also with `wait`: if the handler's time limit interrupts the function, the thread takes over.
             if job not in self._wanted:
-                self._is_assigned, self._wanted[job] = False, terrain
+                self._is_assigned = False
+                self._wanted[job] = terrain
             if (former := self._stand_ins.get(terrain, key)) is not None:
                 return former
             if not wait:
@@ -126,10 +127,13 @@ class Generation:
         self._stand_ins.save()
         if not (self._wanted or self.thread.is_busy):
             return
-        now, is_short = self._core.turn.world_time, len(self._wanted) <= UNRANKED_JOBS
+        now = self._core.turn.world_time
+        is_short = len(self._wanted) <= UNRANKED_JOBS
         if not self._is_assigned and (is_short or now >= self._ranked_at + RANKING_INTERVAL_S):
             self.thread.assign(self._by_urgency(() if is_short else zones))
-            self._is_assigned, self._ranked_at = True, self._ranked_at if is_short else now
+            self._is_assigned = True
+            if not is_short:
+                self._ranked_at = now
         for job, result in self.thread.poll().items():
             terrain = self._wanted.get(job)
             self._finish(job, result)
@@ -146,7 +150,9 @@ class Generation:
         terrains = {(job.world, job.place): terrain for job, terrain in self._wanted.items()}
         distances: dict[tuple[WorldKind, str, ChunkKey], float] = dict.fromkeys(self._wanted, inf)
         for zone in zones:
-            world, place, reach = zone.world, zone.region.place, zone.world.declared.sight
+            world = zone.world
+            place = zone.region.place
+            reach = zone.world.declared.sight
             if (terrain := terrains.get((world, place))) is None:
                 continue
             for x, y in zone.avatar_positions(self._core.turn.world_time):
@@ -177,7 +183,9 @@ class Generation:
         fault = f"{job.world.name}:{split_place(job.place)[0]}", type(error)
         if fault not in self._incidents:
             assert job.contents.generate is not None
-            dispatcher, avatar, (x, y) = self._core.dispatcher, job.world.avatar, job.key
+            dispatcher = self._core.dispatcher
+            avatar = job.world.avatar
+            x, y = job.key
             # Incidents belong to a `Method`, which a generator is not. Any of the world's methods can serve
             # as the template.
             method = replace(

@@ -62,7 +62,8 @@ class GeneratorThread(Generic[Job, Result]):
                 self._running = job, started + max(stalled_s, 0.0)
             self._polled_at = now
             if self._running is not None and now - self._running[1] > TIME_LIMIT_S:
-                job, error = self._running[0], TimeoutError(f"it was interrupted after {TIME_LIMIT_S:g} s")
+                job = self._running[0]
+                error = TimeoutError(f"it was interrupted after {TIME_LIMIT_S:g} s")
                 self._results[job] = error.with_traceback(self._abandon())
         with self._lock:
             self._stuck = {job: thread for job, thread in self._stuck.items() if thread.is_alive()}
@@ -79,11 +80,14 @@ class GeneratorThread(Generic[Job, Result]):
         """Drop all jobs and results, and give the next jobs a new thread."""
         with self._lock:
             self._abandon()
-            self._queue, self._results, self._stuck = deque(), {}, {}
+            self._queue = deque()
+            self._results = {}
+            self._stuck = {}
 
     def _abandon(self) -> TracebackType | None:
         """Raise SystemExit in the running function, and return where it was."""
-        thread, stack = self._thread, None
+        thread = self._thread
+        stack = None
         if thread is not None and thread.ident is not None and self._running is not None:
             for frame, line in traceback.walk_stack(sys._current_frames().get(thread.ident)):
                 stack = TracebackType(stack, frame, frame.f_lasti, line or frame.f_code.co_firstlineno)

@@ -103,7 +103,8 @@ class ChunkKeeper:
         """
         if stored.is_whole or (world := self._lasting_world(stored)) is None:
             return
-        tiles, place = world.declared.map_of(place_of(stored.zone)), place_of(stored.zone)
+        tiles = world.declared.map_of(place_of(stored.zone))
+        place = place_of(stored.zone)
         columns, rows = ceil(tiles.width / CHUNK_TILES), ceil(tiles.height / CHUNK_TILES)
         if columns * rows <= MAX_WHOLE_CHUNKS:
             self.tasks[stored.zone] = _Task(set(product(range(columns), range(rows))), is_whole=True)
@@ -125,7 +126,9 @@ class ChunkKeeper:
 
     def store_ready(self) -> None:
         """Store the chunks that have been generated, and ask for more."""
-        self.has_news, now, generation = False, self._core.turn.world_time, self._terrains.generation
+        self.has_news = False
+        now = self._core.turn.world_time
+        generation = self._terrains.generation
         # Without a thread, as in a `TestWorld`, chunks are generated at once, and one step stores the batch.
         allowance = budget = CHUNKS_PER_STEP if generation.uses_thread else BATCH * MAX_WHOLE_CHUNKS
         for zone, task in list(islice(self.tasks.items(), BATCH)):
@@ -156,7 +159,8 @@ class ChunkKeeper:
 
     def _store(self, terrain: Terrain, key: ChunkKey) -> bool:
         """Store a chunk's ground if that is needed. Returns False if it must be tried again later."""
-        dispatcher, oid = self._core.dispatcher, self._terrains.id_of(terrain, key)
+        dispatcher = self._core.dispatcher
+        oid = self._terrains.id_of(terrain, key)
         data = self._terrains.replicas.read(oid)
         # Nothing to do: the chunk is in another group, has its ground, or is damaged and must not be
         # overwritten.

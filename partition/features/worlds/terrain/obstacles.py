@@ -114,7 +114,8 @@ class Obstacles:
                 self._repair(watch, self._turn.world_time)
 
     def _index(self, watch: Watch) -> None:
-        former, route = watch.route, watch.entry.route
+        former = watch.route
+        route = watch.entry.route
         if watch.trail is not None and former is not None:
             horizon = min(self._turn.world_time - trails.RECENT_S, self._zones.terrains.replicas.horizon)
             trails.extend(watch.trail, former, route, horizon)
@@ -125,15 +126,18 @@ class Obstacles:
         span = left // CHUNK_TILES, top // CHUNK_TILES, right // CHUNK_TILES, bottom // CHUNK_TILES
         if span != watch.span:
             self._unindex(watch)
-            watch.span, watch.keys = span, tuple(watch.terrain.keys_within(*watch.bounds))
+            watch.span = span
+            watch.keys = tuple(watch.terrain.keys_within(*watch.bounds))
             for key in watch.keys:
                 self.by_chunk.setdefault((watch.terrain, key), {})[watch] = None
             if watch.trail is None and self._is_near_other_group(watch):
-                watch.trail, self._with_trails[watch] = deque(), None
+                watch.trail = deque()
+                self._with_trails[watch] = None
 
     def _is_near_other_group(self, watch: Watch) -> bool:
         """Whether another group can own a chunk of an entity's route, or an entity that covers its tiles."""
-        zone, side = watch.zone, CHUNK_TILES / watch.terrain.resolution
+        zone = watch.zone
+        side = CHUNK_TILES / watch.terrain.resolution
         left, top, right, bottom = (index * side for index in watch.span)
         return any(
             not self._router.is_local(region.address)
@@ -166,16 +170,19 @@ class Obstacles:
     # --- trails ---
 
     def _walked(self, watch: Watch, since: float) -> list[Stretch]:
-        route, now = watch.entry.route, self._turn.world_time
+        route = watch.entry.route
+        now = self._turn.world_time
         current = [Stretch(route.data, route.start, min(now, route.end))] if route.start < route.end else []
         return list(trails.since([*(watch.trail or ()), *current], since))
 
     def unconfirmed_trail(self, entry: Entry, route: Route) -> list[Stretch]:
         """Return where an entity that leaves on a route has walked since its replicas were confirmed."""
-        watch, terrains = self._watches.get(entry), self._zones.terrains
+        watch = self._watches.get(entry)
+        terrains = self._zones.terrains
         if watch is None or watch.trail is None:
             return []
-        now, confirmed_at = self._turn.world_time, terrains.replicas.confirmed_at
+        now = self._turn.world_time
+        confirmed_at = terrains.replicas.confirmed_at
         if dist(entry.route.position(now), route.position(now)) > HANDOVER_MARGIN:
             return []  # it has teleported
         trail: list[Stretch] = []
@@ -194,14 +201,17 @@ class Obstacles:
     def adopt_trail(self, entry: Entry, trail: list[Stretch]) -> None:
         """Check the trail of an entity that has arrived against the walls that this group knows."""
         if (watch := self._watches.get(entry)) is not None:
-            watch.trail, self._with_trails[watch] = deque(trail), None
+            watch.trail = deque(trail)
+            self._with_trails[watch] = None
             self._put_back(watch, trails.before_wall(trail, watch.terrain.in_units))
 
     def _put_back(self, watch: Watch, point: Point | None, closed: Container[Tile] = ()) -> None:
         """Return an entity to the point before a wall through which it has walked, if there is one."""
         if point is None or not self._is_current(watch):
             return
-        zone, entry, now = watch.zone, watch.entry, self._turn.world_time
+        zone = watch.zone
+        entry = watch.entry
+        now = self._turn.world_time
         entity = self._zones.read(entry.body)
         if entity is None:
             return
@@ -271,12 +281,17 @@ class Obstacles:
 
         Without `may_search`, an entity that needs a detour only joins `waiting`.
         """
-        zone, entry, terrain, now = watch.zone, watch.entry, watch.terrain, self._turn.world_time
+        zone = watch.zone
+        entry = watch.entry
+        terrain = watch.terrain
+        now = self._turn.world_time
         if not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
             return
         if entity.route != entry.route.data:
             return  # `on_leave` has moved it, and it is going offline
-        route, intent, own_time = entry.route, entity.cs_intent, entity._own_time(changed_at)
+        route = entry.route
+        intent = entity.cs_intent
+        own_time = entity._own_time(changed_at)
         repair = Repair(terrain.in_units, entry.kind, route, intent, entity.speed, now)
         if repair.keep_if_clear():
             watch.is_verified = True
@@ -310,7 +325,8 @@ class Obstacles:
 
     def _widen_search(self, watch: Watch, repair: Repair) -> None:
         """Look for ground around a solid start, in one more ring of chunks, which can take several ticks."""
-        terrain, reach = watch.terrain, watch.searched_tiles + CHUNK_TILES
+        terrain = watch.terrain
+        reach = watch.searched_tiles + CHUNK_TILES
         if reach >= max(terrain.width, terrain.height):
             reach = MAX_SEARCH_TILES
         keys = terrain.keys_near(*repair.route.origin, (reach + 2 * POCKET_TILES) / terrain.resolution)
@@ -324,7 +340,9 @@ class Obstacles:
         if watch.searched_tiles < MAX_SEARCH_TILES:
             return
         repair.intent = ""
-        world, place, (x, y) = watch.zone.world.name, terrain.place, repair.route.origin
+        world = watch.zone.world.name
+        place = terrain.place
+        x, y = repair.route.origin
         if (names := (world, split_place(place)[0])) not in self._reported_maps:
             self._reported_maps.add(names)
             self._dispatcher.report(

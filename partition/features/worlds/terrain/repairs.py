@@ -60,7 +60,8 @@ class Repair(Struct):
 
     def avoid_walls(self, since: float, closed: Container[Tile]) -> None:
         """Respect the tiles from a time on, at which the `closed` ones became solid."""
-        point, former = self.route.position(since), self.route
+        point = self.route.position(since)
+        former = self.route
         tiles = self.tiles = self.tiles.floor_at(point)
         if self.intent == LAND:
             self._land(point)
@@ -83,7 +84,8 @@ class Repair(Struct):
         self.route = standing_at(point, self.now, self.route.speed)
 
     def _plan_detour(self, route: Route) -> None:
-        bounds, limit = route.bounds(), MAX_SEARCH_TILES // self.tiles.resolution
+        bounds = route.bounds()
+        limit = MAX_SEARCH_TILES // self.tiles.resolution
         reach = min(round(dist(bounds[:2], bounds[2:])) + DETOUR_MARGIN, limit)
         self.intent = "{} {} {} {}".format(DETOUR, *route.destination, reach)
         if (elevation := elevation_of(route.destination)) is not None:
@@ -97,19 +99,23 @@ class Repair(Struct):
         goal = elevated(x, y, elevation[0] if elevation else None)
         tiles = self.tiles.floor_at(point)
         if (path := tiles.path_between(point, goal, reach)) is not None:
-            self.route, self.intent = read_route(tiles._pack_route(start, self.route.speed, path)), WALK
+            self.route = read_route(tiles._pack_route(start, self.route.speed, path))
+            self.intent = WALK
         elif self._require_chunks(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
-            self.route, self.intent = standing_at(point, start, 0), ""
+            self.route = standing_at(point, start, 0)
+            self.intent = ""
 
     def leave_start(self, terrain: Terrain, reach_tiles: int) -> None:
         """Move an avatar that `is_at_solid_start` to open ground, if there is some within reach."""
-        point, n = self.route.origin, terrain.resolution
+        point = self.route.origin
+        n = terrain.resolution
         free = terrain.open_ground(point, reach_tiles)
         if free and reach_tiles < MAX_SEARCH_TILES:  # no pocket, so the chunks beyond it do not matter
             reach_tiles = ceil(dist(point, free) * n) + POCKET_TILES
         is_known = self._require_chunks(point, reach_tiles / n)
         if is_known and free:
-            self.intent, self.is_at_solid_start = "", False
+            self.intent = ""
+            self.is_at_solid_start = False
             self._move_to(free)
 
     def _drop_blocked_past(self, time: float) -> None:
@@ -126,7 +132,8 @@ class Repair(Struct):
     def _slide_again(self, time: float, is_interrupted: bool) -> None:
         """Compute the route of a held key anew, because walls along it have appeared or disappeared."""
         _, dx, dy, until = self.intent.split()
-        route, speed = self.route, min(self.route.speed, self.max_speed)
+        route = self.route
+        speed = min(self.route.speed, self.max_speed)
         time = max(time, route.start)
         if float(until) <= time or speed <= 0:
             return
@@ -147,7 +154,9 @@ class Repair(Struct):
 
     def _leave_wall(self, point: Point, time: float, closed: Container[Tile]) -> None:
         """Move an entity out of the wall in which it is at a time."""
-        route, tiles, free = self.route, self.tiles, None
+        route = self.route
+        tiles = self.tiles
+        free = None
         # An avatar that logs in inside a long wall could step out on the wrong side, for example into a
         # stranger's base. It goes to the start instead.
         if tile_at(tiles, point) in closed or not self.kind.is_avatar or is_small_obstacle(tiles, point):
@@ -164,7 +173,8 @@ class Repair(Struct):
     def _land(self, point: Point) -> None:
         """Finish a teleport: move to the free point that is nearest to its destination."""
         self.tiles = self.tiles.floor_at(point)
-        self.intent, free = LAND, self.tiles.nearest_free(*point, LANDING_RANGE)
+        self.intent = LAND
+        free = self.tiles.nearest_free(*point, LANDING_RANGE)
         if self.kind.is_avatar and not self.tiles.is_free(*point) and is_start(self.tiles, point):
             self.is_at_solid_start = True
             self._move_to(point)

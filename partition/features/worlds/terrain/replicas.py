@@ -168,12 +168,14 @@ class Replicas:
 
     def on_stored(self, image: Image) -> None:
         """Pass on the change of one of this group's chunks."""
-        oid, now = image.oid, self._turn.world_time
+        oid = image.oid
+        now = self._turn.world_time
         since = self.applies_since.pop(oid, 0.0)
         self._on_change(oid, since)
         if oid in self._subscribers:
             data = self._read_own(oid)
-            replaced, self._sent_checksums[oid] = self._sent_checksums[oid], data.checksum
+            replaced = self._sent_checksums[oid]
+            self._sent_checksums[oid] = data.checksum
             for address, end in self._subscribers[oid].items():
                 if end > now:
                     change = ChunkReplicas(address, [data.as_row(oid)], since or now, replaces=replaced)

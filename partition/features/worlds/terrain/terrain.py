@@ -124,11 +124,13 @@ class Terrain(TileMap):
         self._paint(key, snapshot.flags, self._snapshots.get(key))
         self.version += 1
         self._terrains.note_change(self, key, self._snapshots.get(key), snapshot)
-        self.loaded[key], self._snapshots[key] = chunk, snapshot
+        self.loaded[key] = chunk
+        self._snapshots[key] = snapshot
 
     def blocked_tiles(self, blockers: Mapping[int, Blocker]) -> dict[int, int]:
         """Return the flags that entities add to the tiles of a chunk, by index."""
-        listed, flags = self.world.listed_kinds, dict[int, int]()
+        listed = self.world.listed_kinds
+        flags: dict[int, int] = {}
         for name, indexes in blockers.values():
             if name in listed and (added := listed[name][1]):
                 for listed_index in indexes:
@@ -182,7 +184,8 @@ class Terrain(TileMap):
         left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
         columns, rows = min(CHUNK_TILES, width - left), min(CHUNK_TILES, self.height - top)
         for cells, table in zip(self._cells, self.CELL_VALUES, strict=True):
-            square, start = flags.translate(table), top * width + left
+            square = flags.translate(table)
+            start = top * width + left
             for first in range(0, rows * CHUNK_TILES, CHUNK_TILES):
                 cells[start : start + columns] = square[first : first + columns]
                 start += width
@@ -192,7 +195,8 @@ class Terrain(TileMap):
         key, index = locate(column, row)
         if flags is None:
             flags = self._snapshots[key].flags[index]
-        (solid, opaque), cell = self._cells, row * self.width + column
+        solid, opaque = self._cells
+        cell = row * self.width + column
         solid[cell], opaque[cell] = (values[flags] for values in self.CELL_VALUES)
 
     def _load_window(self, left: int, top: int, right: int, bottom: int) -> bool:
@@ -229,7 +233,9 @@ class Terrain(TileMap):
 
     def open_ground(self, point: tuple[float, float], reach_tiles: int) -> tuple[float, float] | None:
         """`Grid.nearest_open` for an entity's position. At the longest reach, a pocket will do."""
-        (x, y), n, grid = point, self.resolution, self._solid
+        x, y = point
+        n = self.resolution
+        grid = self._solid
         self._load_around(x * n, y * n, reach_tiles + POCKET_TILES)
         search = grid.nearest_open if reach_tiles < MAX_SEARCH_TILES else grid.way_out
         free = search(x * n, y * n, reach_tiles)
@@ -264,7 +270,8 @@ class Terrain(TileMap):
         """Like `entity_at`, on the floor with this number. None is one that the tile lacks."""
         if self.draft is None:
             raise TypeError("entity_at: this map is from an earlier handler; use self.tiles or world.tiles()")
-        listed, numbers = self.world.listed_kinds, self.world.numbers_of(kind or Entity)
+        listed = self.world.listed_kinds
+        numbers = self.world.numbers_of(kind or Entity)
         if kind is not None and not any(self.world.kinds[number].declared.size for number in numbers):
             raise TypeError(
                 f"entity_at: {kind!r:.80} covers no tiles; declare it with size=(1, 1) or `blocks`"
@@ -281,7 +288,8 @@ class Terrain(TileMap):
     def is_free(self, x: float, y: float) -> bool:
         if not (0.0 <= x < self.width and 0.0 <= y < self.height):
             return False
-        column, row, draft = floor(x), floor(y), self.draft
+        column, row = floor(x), floor(y)
+        draft = self.draft
         key = column >> 5, row >> 5
         if draft is None:
             self.chunk_at(key)

@@ -101,7 +101,8 @@ class Terrains:
         """Return the ID of a chunk's object."""
         if key in terrain.loaded:
             return terrain.loaded[key].oid
-        world, (x, y) = terrain.world, key
+        world = terrain.world
+        x, y = key
         side = CHUNK_TILES // terrain.resolution
         region = region_at(world.declared, terrain.place, x * side, y * side)
         assert region is not None
@@ -111,14 +112,16 @@ class Terrains:
         """Return a chunk as it is stored now, or None until it has been fetched or generated."""
         oid = self.id_of(terrain, key)
         self._chunks[oid] = terrain, key
-        data, former = self.replicas.read(oid), terrain.loaded.get(key)
+        data = self.replicas.read(oid)
+        former = terrain.loaded.get(key)
         if data is None:
             return None
         if former is not None and former.data == data:
             return former
         if not data.blockers:
             self.blockers.restore(oid, ChunkName(terrain.world.name, terrain.place, *key))
-        rule, changes = terrain.contents.tile_flags, {}
+        rule = terrain.contents.tile_flags
+        changes = {}
         base = former.base if former is not None and former.data.ground == data.ground else None
         try:
             if base is None and data.ground:
@@ -179,7 +182,8 @@ class Terrains:
             needed.setdefault(place, set()).add(key)
         for zone in zones:
             if (terrain := self.loaded.get((zone.world.name, zone.region.place))) is not None:
-                keys, reach = needed.setdefault(terrain, set()), zone.world.declared.ghost_range + KEPT_TILES
+                keys = needed.setdefault(terrain, set())
+                reach = zone.world.declared.ghost_range + KEPT_TILES
                 for x, y in zone.avatar_positions(now):
                     keys.update(terrain.keys_near(x, y, reach))
         self.loaded = {key: terrain for key, terrain in self.loaded.items() if terrain in needed}

@@ -113,7 +113,9 @@ class _Selection:
         return rest, rest.bit_length()
 
     def _take(self, mask: int, limit: int) -> int:
-        items, taken, size = self._items, self.taken, self.size
+        items = self._items
+        taken = self.taken
+        size = self.size
         while mask and size < limit:
             slot = mask.bit_length() - 1
             mask ^= 1 << slot
@@ -130,8 +132,11 @@ class Crowd:
     def __init__(
         self, players: list[Player], entities: VisibleEntities, events: VisibleEvents, now: float
     ) -> None:
-        self._now, self._rows, self._events = now, entities.items, events.items
-        self._changed, recent = entities.changes[-1], reduce(or_, entities.changes)
+        self._now = now
+        self._rows = entities.items
+        self._events = events.items
+        self._changed = entities.changes[-1]
+        recent = reduce(or_, entities.changes)
         self._restless = reduce(or_, [*entities.changes][-1 - RESTLESS_TICKS : -1], 0)
         active = reduce(or_, [player.backlog | player.view & recent for player in players])
         sizes = {slot: len(self._rows[slot]) for slot in slots_in(active)}
@@ -145,7 +150,8 @@ class Crowd:
             positions.append((slot, entities.entries[slot].route.position(now)))
         self._row_squares = _Squares(positions)
         self._event_squares = _Squares(enumerate((event.x, event.y) for event in events.events))
-        self._excess_events, emitted = 0, Counter[str]()
+        self._excess_events = 0
+        emitted = Counter[str]()
         for slot, event in reversed(list(enumerate(events.events))):
             emitted[event.entity] += len(event.data)
             self._excess_events |= (emitted[event.entity] > FAIR_EVENT_BYTES) << slot
@@ -159,7 +165,9 @@ class Crowd:
         outer = bisect_left(squares, 2 * NEIGHBORS, inner, len(REACHES), key=int.bit_count)
         near = squares[inner] | squares[outer] & ~self._restless
         urgent = (player.urgent | self._changed & near) & player.backlog
-        selection, limit, closest = _Selection(self._rows), int(credit * URGENT_PART), urgent & squares[inner]
+        selection = _Selection(self._rows)
+        limit = int(credit * URGENT_PART)
+        closest = urgent & squares[inner]
         rest, player.urgent_cursor = selection.take_in_turn(closest, player.urgent_cursor, limit)
         rest |= selection.take_nearest(urgent ^ closest, squares[inner + 1 :], limit)
 
@@ -174,7 +182,8 @@ class Crowd:
     def select_events(self, player: Player, events: int, credit: int) -> tuple[int, int]:
         """Return some of a mask of events, and their size."""
         x, y = player.entry.route.position(self._now)
-        selection, excess = _Selection(self._events), events & self._excess_events
+        selection = _Selection(self._events)
+        excess = events & self._excess_events
         dropped = selection.take_nearest(events ^ excess, self._event_squares.around(x, y), credit)
         dropped |= excess and selection.take_nearest(excess, self._event_squares.around(x, y), credit)
         return events ^ dropped, selection.size

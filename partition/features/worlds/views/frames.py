@@ -103,7 +103,8 @@ class Publication:
                     self._add_selection(frame, crowd, events)
             for gateway, frames in self._frames.items():
                 self._turn.world_frames(gateway, frames)
-        zone.published_at, zone.sent_state = self._now, zone.state
+        zone.published_at = self._now
+        zone.sent_state = zone.state
         zone.end_publication()
 
     def _add_frames(self, entities: VisibleEntities, events: VisibleEvents) -> list[_Oversized]:
@@ -111,25 +112,32 @@ class Publication:
 
         This is the hottest loop of a world, so it makes few calls for a player without news of its own.
         """
-        zone, budget = self._zone, self._zone.world.declared.bytes_per_s
-        allowance, max_credit = int(budget * max(self._now - zone.published_at, 0.0)), int(budget * BURST_S)
+        zone = self._zone
+        budget = self._zone.world.declared.bytes_per_s
+        allowance = int(budget * max(self._now - zone.published_at, 0.0))
+        max_credit = int(budget * BURST_S)
         packed_rows, packed_events = {0: b""}, {0: b""}  # by mask, since neighbors get the same
-        changed, oversized = entities.changes[-1], []
+        changed = entities.changes[-1]
+        oversized = []
         has_extras = zone.tile_stream is not None or zone.state != zone.sent_state
         for (gateway, connection), player in zone.by_binding.items():
             # Refill the credit. Debt takes a part of the refill, and all that would overflow.
             credit = player.credit + allowance
             if player.debt:
                 repaid = min(player.debt, max(int(allowance * REPAYMENT_PART), credit - max_credit))
-                credit, player.debt = credit - repaid, player.debt - repaid
+                credit = credit - repaid
+                player.debt = player.debt - repaid
             player.credit = credit = credit if credit < max_credit else max_credit
 
             # Find the entities in view, those of them that have changed, and the events nearby.
             if player.needs_snapshot:
-                player.slot, player.view, player.backlog = entities.slots[player.entry.id], 0, 0
+                player.slot = entities.slots[player.entry.id]
+                player.view = 0
+                player.backlog = 0
             column, row = entities.columns[player.slot], entities.rows[player.slot]
             view = entities.from_column[column] & entities.from_row[row]
-            rows, heard = view & changed, events.from_column[column] & events.from_row[row]
+            rows = view & changed
+            heard = events.from_column[column] & events.from_row[row]
 
             fields: tuple[bytes, ...] = ()
             values: tuple[bytes, ...] = ()
@@ -167,7 +175,8 @@ class Publication:
                     frame = self._pack_frame(fields, values, near, happened)
                     if len(frame) <= credit:
                         self._frames[gateway][connection] = frame
-                        player.credit, player.needs_snapshot = credit - len(frame), False
+                        player.credit = credit - len(frame)
+                        player.needs_snapshot = False
                         continue
             player.backlog = (player.backlog & view) | rows
             oversized.append(_Oversized((gateway, connection), player, fields, values, heard))
@@ -175,16 +184,22 @@ class Publication:
 
     def _add_selection(self, oversized: _Oversized, crowd: Crowd, events: VisibleEvents) -> None:
         """Add a frame with as many of a player's events and rows as its credit allows."""
-        player, fields, values = oversized.player, oversized.fields, oversized.values
-        budget, credit = self._zone.world.declared.bytes_per_s, player.credit - len(self._head)
-        heard, size, overdraft = oversized.events, 0, 0
+        player = oversized.player
+        fields = oversized.fields
+        values = oversized.values
+        budget = self._zone.world.declared.bytes_per_s
+        credit = player.credit - len(self._head)
+        heard = oversized.events
+        size = 0
+        overdraft = 0
         if heard:
             share = max(int(credit * EVENTS_PART), 0)
             limit = share + max(int(budget * EVENTS_OVERDRAFT_S) - player.debt, 0)
             heard, size = crowd.select_events(player, heard, limit)
             overdraft = max(min(size, limit) - share, 0)
         if player.needs_snapshot:
-            overdraft, player.needs_snapshot = max(int(budget * SNAPSHOT_OVERDRAFT_S) - player.debt, 0), False
+            overdraft = max(int(budget * SNAPSHOT_OVERDRAFT_S) - player.debt, 0)
+            player.needs_snapshot = False
         rows = crowd.select_rows(player, credit + overdraft - size)
         if heard & events.with_radius:
             heard = events.reaching(player, heard, self._now)
@@ -209,7 +224,8 @@ class Publication:
             fields += (b"\xa3ack" + _pack(player.ack),)
         if player.lost:
             fields += (b"\xa4lost" + _pack(player.lost),)
-        player.sent_ack, player.lost = player.ack, None
+        player.sent_ack = player.ack
+        player.lost = None
         return fields
 
     def _extra_fields(self, player: Player) -> tuple[bytes, ...]:
@@ -225,7 +241,8 @@ class Publication:
         return fields
 
     def _snapshot_fields(self, player: Player) -> tuple[bytes, ...]:
-        epoch, avatar = _pack(player.entry.epoch), player.entry.packed_id
+        epoch = _pack(player.entry.epoch)
+        avatar = player.entry.packed_id
         extras = [
             key + value for key, value in ((_STATE, self._zone.state), (_TRACKED, player.tracked)) if value
         ]
@@ -234,7 +251,8 @@ class Publication:
     @cached_property
     def _world_field(self) -> bytes:
         """The packed description of the world, which all players need at once after a failover."""
-        world, (map_name, instance) = self._zone.world, split_place(self._zone.region.place)
+        world = self._zone.world
+        map_name, instance = split_place(self._zone.region.place)
         editable = {"editable": True} if world.declared.editable else {}
         description = {
             "hz": world.declared.hz,

@@ -67,10 +67,14 @@ class VisibleEntities(Visible):
 
     def update(self, entries: Mapping[str, Entry]) -> None:
         """Take the entries that have changed, moved or been removed."""
-        slots, items, cells = self.slots, self.items, self._cells
-        changed, freed = 0, []
+        slots = self.slots
+        items = self.items
+        cells = self._cells
+        changed = 0
+        freed = []
         for key, entry in entries.items():
-            slot, cell = slots.get(key), entry.cell
+            slot = slots.get(key)
+            cell = entry.cell
             if slot is None:
                 slot = slots[key] = self._add(entry)
             if entry.item is not items[slot]:
@@ -93,7 +97,8 @@ class VisibleEntities(Visible):
         path = b"\x92\xa4near" + entry.packed_id
         if self._free:
             slot = heappop(self._free)
-            self.entries[slot], self.paths[slot] = entry, path
+            self.entries[slot] = entry
+            self.paths[slot] = path
             return slot
         self.entries.append(entry)
         self.paths.append(path)

@@ -116,7 +116,8 @@ class TileStream:
 
     def fields(self, player: Player) -> tuple[bytes, ...]:
         """Return the packed `window` and `tiles` of a player's frame. Call it at every tick."""
-        client, now = player.tiles, self._now
+        client = player.tiles
+        now = self._now
         if client is None or player.needs_snapshot:
             if player.controller is None or not player.controller.wants_tiles:
                 player.tiles = None
@@ -132,17 +133,20 @@ class TileStream:
             client.missing += [
                 key for key in client.keys if self._patches.get(key) and key not in client.missing
             ]
-            number, patches = 0, b""
+            number = 0
+            patches = b""
         elif number:
             client.changes_paid_at = self._charge(client.changes_paid_at, patches, CHANGES_PART)
         if client.missing:
             chunks = self._take_missing(client, player.credit - player.debt - len(patches))
-            number, patches = number + len(chunks), patches + b"".join(chunks)
+            number = number + len(chunks)
+            patches = patches + b"".join(chunks)
         if not number:
             return fields
         if player.debt:  # tiles can add to it faster than frames repay it, so they displace some rows
             repaid = min(player.debt, len(patches), max(player.credit, 0) * 2 // 3)
-            player.credit, player.debt = player.credit - repaid, player.debt - repaid
+            player.credit = player.credit - repaid
+            player.debt = player.debt - repaid
         return *fields, b"\xa5tiles" + array_header(number) + patches
 
     def _move_window(self, client: ClientTiles, x: float, y: float) -> tuple[bytes, ...]:
@@ -155,7 +159,8 @@ class TileStream:
         center = x / side - 0.5, y / side - 0.5
         sent = set(client.keys).difference(client.missing)
         client.missing = sorted((key for key in keys if key not in sent), key=lambda key: dist(key, center))
-        client.keys, client.window = keys, (*keys[0], *keys[-1]) if keys else ClientTiles().window
+        client.keys = keys
+        client.window = (*keys[0], *keys[-1]) if keys else ClientTiles().window
         return (b"\xa6window" + _pack(client.window),)
 
     def _find_changes(self, client: ClientTiles) -> tuple[int, bytes]:

@@ -88,7 +88,8 @@ class Tracking:
 
     def update(self) -> None:
         """Prepare a tick's frames, and then poll if that is due, so that all answers share the next frame."""
-        changed, self._changed = [*self._changed.values()], {}
+        changed = [*self._changed.values()]
+        self._changed = {}
         self._ask(self._address, [(oid, oid) for tracker in changed for oid in self._add_targets(tracker)], 1)
         if moved := self._moved:
             changed += [each for each in self.trackers.values() if not moved.isdisjoint(each.targets())]
@@ -104,10 +105,12 @@ class Tracking:
 
     def _add_targets(self, tracker: _Tracker) -> list[int]:
         """Return a player's new targets. They begin at the positions that came with its handover."""
-        added, packed = [oid for oid in tracker.targets() if oid not in self._targets], tracker.player.tracked
+        added = [oid for oid in tracker.targets() if oid not in self._targets]
+        packed = tracker.player.tracked
         carried = msgpack.unpackb(packed) if added and packed else {}
         for oid in added:
-            key, sighting = format_oid(oid), Sighting(oid, oid)
+            key = format_oid(oid)
+            sighting = Sighting(oid, oid)
             if key in carried:
                 sighting = Sighting(oid, oid, tracker.zone.world.name, _pack({key: carried[key]})[1:])
             self._targets[oid] = _Target(sighting)
@@ -128,7 +131,8 @@ class Tracking:
             if (target := self._targets.get(sighting.entity)) is not None:
                 if sighting.item != target.sighting.item:
                     self._moved.add(sighting.entity)
-                target.sighting, target.unanswered = sighting, 0
+                target.sighting = sighting
+                target.unanswered = 0
 
     def _ask(self, by: int, wanted: Iterable[tuple[int, int]], hops: int) -> None:
         by_group: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
@@ -142,7 +146,8 @@ class Tracking:
     # --- in the groups of the tracked entities ---
 
     def _on_locate(self, poll: LocateEntities) -> None:
-        sightings, elsewhere = [], []
+        sightings = []
+        elsewhere = []
         for oid, body in poll.entities:
             entity = self._zones.read(body)
             if entity is not None and entity.zone:

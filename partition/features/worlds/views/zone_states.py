@@ -33,7 +33,8 @@ class ZoneStates:
 
     def show_in(self, zone: Zone) -> None:
         """Pack what a zone's players see: the shared fields of the world's state and of their instance's."""
-        state, instance = zone.world.state, zone.world.instance_at(zone.region.place)
+        state = zone.world.state
+        instance = zone.world.instance_at(zone.region.place)
         shared = None if state is None else self._states.shared(state)
         if instance is not None and instance.kind.shared:
             oid = instance.id_of(zone.name)
