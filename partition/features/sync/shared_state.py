@@ -185,13 +185,6 @@ class SharedState:
         self._outdated.update(dict.fromkeys(changed))
         self.refresh_some()
 
-    def inputs_enabled(self, plugins: PluginTable) -> None:
-        """Resend the full state after an upgrade, so that clients learn which methods accept inputs."""
-        kinds = {name for name, kind in plugins.rooms.items() if kind.inputs}
-        self._outdated.update(
-            {room.object: None for room in self._rooms.with_objects() if room.kind in kinds}
-        )
-
     @property
     def is_outdated(self) -> bool:
         """Whether `refresh_some` has something to do."""

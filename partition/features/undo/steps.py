@@ -1,8 +1,4 @@
-"""Checks the reversal of an object again when it runs, and splits it into two phases if necessary. Pure.
-
-An undo that is not a transaction first takes from all objects and then gives to them. Giving must not fail,
-and players can see the state between the phases, so only counters and plain additions to inventories wait.
-"""
+"""Checks the reversal of an object again when it runs, because the game has gone on since the plan. Pure."""
 
 from __future__ import annotations
 
@@ -12,15 +8,9 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from partition.features.undo.links import Path
 from partition.features.undo.reversal import (
-    ABSENT,
-    Difference,
     Fields,
     MergeRules,
-    count_items,
-    only_moves_items,
-    other_differences,
     reversed_in,
     with_timers,
 )
@@ -58,11 +48,13 @@ class Expectation(NamedTuple):
 
 
 class Step(NamedTuple):
-    """The reversal of one object, or a phase of it, which leads from the fields `after` to `before`.
+    """The reversal of one object, which leads from the fields `after` to `before`.
 
-    A second phase has no `expectation`, because it must not be refused. An object that keeps changing by
-    itself has `volatile`: the paths of the values that count as unchanged since the plan, whatever they are.
-    If the step removes such an object, it may also have new timers, or be gone already.
+    Only the second phase in `two_phase_undos` has no `expectation`, because it must not be refused.
+
+    An object that keeps changing by itself has `volatile`: the paths of the values that count as unchanged
+    since the plan, whatever they are. If the step removes such an object, it may also have new timers, or be
+    gone already.
     """
 
     after: Fields | None
@@ -134,31 +126,3 @@ def context_of(fields: Fields, changed: Collection[str]) -> dict[str, Any]:
 def _abridge(value: Any) -> Any:
     packed = msgpack.packb(value)
     return value if len(packed) <= MAX_CONTEXT_BYTES else blake2b(packed, digest_size=16).digest()
-
-
-def intermediate_state(present: Fields | None, target: Fields | None, rules: MergeRules) -> Fields | None:
-    """Return the state between the two phases."""
-    if present is None or target is None:
-        return None
-    differences = other_differences(target, present, rules)
-    only_gains = (
-        not rules.has_timer and only_moves_items(differences, rules) and all(map(_is_gain, differences))
-    )
-    base, other = (present, target) if only_gains else (target, present)
-    state: Fields = _with_lower_counters(base, other, (), rules)
-    return state
-
-
-def _is_gain(difference: Difference) -> bool:
-    """Whether reversing the difference only adds items."""
-    _, old, new = difference
-    return new is ABSENT or (old is not ABSENT and not count_items(new) - count_items(old))
-
-
-def _with_lower_counters(base: Any, other: Any, path: Path, rules: MergeRules) -> Any:
-    if isinstance(base, dict) and isinstance(other, dict):
-        return {
-            name: _with_lower_counters(value, other.get(name), (*path, name), rules)
-            for name, value in base.items()
-        }
-    return min(base, other) if rules.is_counter(path, base, other) else base

@@ -18,7 +18,6 @@ from math import inf
 from operator import itemgetter
 from typing import Final
 
-from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, named_id, parse_oid, partition_of
 from connserver.protocol.model import Message
@@ -58,8 +57,6 @@ IN_TRANSIT_S: Final = 1.0
 RECORDING_S: Final = 60.0
 """An instance's `used_until` is set this far ahead, to save writes."""
 
-RECORD_LEVELS: Final = (FeatureLevel.RETRIES, FeatureLevel.UPDATES)
-"""The feature levels that add fields to `StoredInstance`."""
 
 _seeded_reference = re.compile("([0-9a-f]{16})#").match
 

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from partition.features.undo.links import Conflict
 from partition.features.undo.reversal import MergeRules, reversed_in
-from partition.features.undo.steps import Expectation, Step, context_of, intermediate_state
+from partition.features.undo.steps import Expectation, Step, context_of
+from tests.support.former_undo import intermediate_state
 
 RULES = MergeRules()
 MAPS = st.fixed_dictionaries(
