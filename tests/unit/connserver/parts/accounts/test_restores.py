@@ -121,7 +121,7 @@ def test_undoing_a_restore_that_lacked_a_password_change_lets_no_thief_in() -> N
 def test_undoing_such_a_restore_remembers_which_device_has_used_an_identity() -> None:
     game = Game()
     world = game.world
-    connect(world, game.ann, "first")
+    assert connect(world, game.ann, "first") == game.ann.user
     backup = world.backup()
     game.ask(game.ann, "change", old=PASSWORD, new=NEW)
     before_restore = world.backup()
