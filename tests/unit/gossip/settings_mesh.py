@@ -52,6 +52,8 @@ class SettingsMesh(Mesh):
         self.running: dict[str, str] = {}
         self.restarted: list[str] = []
         """Nodes in the order in which they restarted for new settings."""
+        self.asked_to_stop: set[str] = set()
+        """Removed nodes that have given up their groups. A real supervisor would stop them."""
         self._rolled: set[str] = set()
         self._down: dict[str, float] = {}
         self._loading: dict[str, float] = {}
@@ -128,10 +130,17 @@ class SettingsMesh(Mesh):
         told = [message for message in self.got(name, SUPERVISOR) if isinstance(message, RestartNode)]
         if name not in self._loading:
             self._rolled.discard(name)
-        if told:
+        if told and host.disk.settings.is_removed:
             host.inbox.clear()
-            assert not self._rolled - {name}, f"{name} restarts, and {self._rolled} is not back yet"
-            self._rolled.add(name)
+            assert host.disk.placement and not host.disk.placement.groups_of(name)
+            self.asked_to_stop.add(name)
+        elif told:
+            host.inbox.clear()
+            # A node without groups takes no replica down, and has no workers to wait for.
+            is_spare = host.disk.placement is not None and not host.disk.placement.groups_of(name)
+            if not is_spare:
+                assert not self._rolled - {name}, f"{name} restarts, and {self._rolled} is not back yet"
+                self._rolled.add(name)
             self.restarted.append(name)
             self.perform(name, host.machine.stopping(self.now))
             self.down(name, self.stop_s)

@@ -221,6 +221,7 @@ def test_a_restarted_node_does_not_ask_for_a_group_that_its_worker_is_loading() 
     position, rollout = Mock(group=0, ready=False), Rollout("n1", [0])
     cluster = Mock(states={"n1": "alive"}, processes=[Mock(node="n1", role="worker")])
     cluster.current.return_value.positions = [position]
+    cluster.alive = {"n1": cluster.current.return_value}
     cluster.placement.groups_of.return_value = frozenset([0])
     routes = [Mock(group=0, node="n2", replicas=NAMES)]
     for is_ready, requested in ((False, []), (True, [0])):
@@ -270,6 +271,7 @@ def test_a_removed_node_knows_it_and_one_that_is_not_named_yet_does_not() -> Non
     propose(mesh, "n1", file(1, ("n1", "n2")))
     mesh.pass_time(20.0)
     assert [mesh.hosts[name].disk.settings.is_removed for name in NAMES] == [False, False, True]
+    assert mesh.asked_to_stop == {"n3"}
     propose(mesh, "n1", file(1))
     mesh.pass_time(20.0)
     assert not mesh.hosts["n3"].disk.settings.is_removed, "it was added again"
