@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 import pytest
 
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import GatewayAdvice, GatewayReport
 from tests.unit.gossip.mesh import Mesh, serving
 
@@ -16,7 +17,7 @@ def advice(mesh: Mesh, node: str, missing: Collection[int] = (), problem: str = 
     """The answer to a report of the node's gateway."""
     name = f"gw-{node}-0"
     identity = b"gateway:%s:ab" % name.encode()
-    report = GatewayReport(name, 70, "127.0.0.1:9000", 0, 0, [*missing], problem)
+    report = GatewayReport(name, 70, "127.0.0.1:9000", 0, 0, [*missing], problem, level=KNOWN)
     mesh.local(node, identity, report)
     answer = mesh.got(node, identity)[-1]
     assert isinstance(answer, GatewayAdvice)
