@@ -12,7 +12,6 @@ READERS_OF_STORED_LEVELS = {
     "connserver/cluster/feature_levels.py": {"FIRST", "RECONFIGURATION", OLDEST.name},
     "connserver/parts/lost_timers.py": {"RETRIES"},
     "gossip/placement/node_folder.py": {"FIRST"},
-    "partition/features/worlds/instances.py": {"RETRIES", "UPDATES"},
     "partition/versions/loading.py": {"RETRIES"},
 }
 """These look at the level at which data was written, and not at the active one."""
