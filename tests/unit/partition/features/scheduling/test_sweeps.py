@@ -85,6 +85,7 @@ def test_a_sweep_visits_each_object_once_across_a_split(monkeypatch: pytest.Monk
     assert world.fields(clients[0])["told"] == [5, 12, 1] and not running(world)
 
 
+@pytest.mark.filterwarnings("ignore:.* is no longer the kind of users")
 def test_a_sweep_waits_for_its_plugin() -> None:
     world = TestWorld([plugin])
     ann = world.login("ann")
