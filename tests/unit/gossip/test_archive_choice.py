@@ -19,12 +19,14 @@ SILENCE_S = 2.0
 class SharedMesh(OperationsMesh):
     """`broken` machines cannot start a database, and report `progress`. `blocked` ones reach no other's."""
 
-    def __init__(self, with_data=""):
+    def __init__(self, with_data="", *, fails_over=True):
+        self.fails_over = fails_over
         self.with_data, self.broken, self.blocked, self.progress = with_data, set(), set(), ""
         self.pid = 1
         self.usage = {}
         super().__init__()
-        self.until(lambda: all(self.holders.values()))
+        if fails_over:
+            self.until(lambda: all(self.holders.values()))
         self.pass_time(0.5)
 
     @property
@@ -37,7 +39,7 @@ class SharedMesh(OperationsMesh):
 
     def start(self, *names):
         for host in self.hosts.values():
-            host.disk.archive = replace(host.disk.archive, fails_over=True, has_history=True)
+            host.disk.archive = replace(host.disk.archive, fails_over=self.fails_over, has_history=True)
         super().start(*names)
 
     def measure(self, holder, *, has_gap, is_awaited=False):
@@ -191,3 +193,9 @@ def test_after_a_failed_copy_a_removal_waits_for_the_history_and_its_loss_is_an_
     mesh.measure("n2", has_gap=True)
     mesh.until(lambda: "n1" not in mesh.holders)
     mesh.until(lambda: "can no longer be undone" in "".join(mesh.alerts("n3")))
+
+
+def test_nodes_that_share_no_embedded_database_choose_no_holder():
+    mesh = SharedMesh(fails_over=False)
+    mesh.pass_time(1)
+    assert mesh.holders == dict.fromkeys(NODES, "")

@@ -1,9 +1,10 @@
-"""What a server does after a change of its address, and after it has lost the developer's machine."""
+"""What a server does after a change of its address, and after an update has failed or was abandoned."""
 
 from __future__ import annotations
 
 import io
 from contextlib import nullcontext
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import msgspec
@@ -12,6 +13,7 @@ import pytest
 from connserver.admin.deploy.cluster_settings import with_hosts
 from connserver.admin.deploy.layout import AddressOrder
 from connserver.admin.deploy.server import addresses, steps
+from connserver.admin.deploy.server.convergence import PendingChange
 from connserver.cluster.admin_api.status import Alert
 from connserver.cluster.states import PLUGINS_UNLOADABLE
 from connserver.config import ClusterConfig, Locations, NodeConfig, load_cluster
@@ -68,3 +70,25 @@ def test_a_rescue_restarts_a_machine_that_cannot_load_the_plugins_but_not_a_slow
     machine._works = lambda: steps.ThisMachine._works(machine)
     steps.ThisMachine.rescue(machine)
     assert machine.perform.called == bool(code)
+
+
+def test_an_observation_tells_updated_plugins_from_outdated_and_unchanged_ones(tmp_path, monkeypatch):
+    running = [
+        SimpleNamespace(name="updated", group=0, digest="new"),
+        SimpleNamespace(name="outdated", group=0, digest="old"),
+        SimpleNamespace(name="unchanged", group=0, digest="same"),
+    ]
+    pending = [
+        PendingChange("reload", "outdated", tmp_path, [0]),
+        PendingChange("attach", "added", tmp_path, [0]),
+    ]
+    monkeypatch.setattr(steps, "load_for_other_host", Mock())
+    monkeypatch.setattr(steps, "read_plugins", Mock(return_value=(running, [0])))
+    monkeypatch.setattr(steps, "plugin_changes", Mock(return_value=pending))
+    machine = Mock(_game=Mock(staged=tmp_path), before=Mock(digests={"old", "same"}))
+
+    observation = steps.ThisMachine.observe(machine)
+
+    assert observation.is_serving
+    assert observation.new_plugins == ["updated"]
+    assert observation.old_plugins == ["outdated"]

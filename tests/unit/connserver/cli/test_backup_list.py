@@ -93,3 +93,9 @@ def test_a_source_without_backups_may_be_mistyped():
 def test_restore_takes_no_part_of_a_time_for_a_server(time):
     with patch("connserver.cli.host.restore._find_game", side_effect=AssertionError):
         assert "in quotes" in CliRunner().invoke(group, ["restore", "--at", *time.split()]).output
+
+
+def test_a_stray_file_with_the_name_of_a_backup_folder_is_ignored():
+    listed = run("list", "saved", "--json")
+    Path("saved", Series("game", "n1", "ffff0000").folder).touch()
+    assert run("list", "saved", "--json") == listed

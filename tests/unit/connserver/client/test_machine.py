@@ -690,3 +690,16 @@ def test_a_token_is_requested_again_if_it_never_arrives_or_has_aged() -> None:
     story.now += 31
     story.take(story.machine.opened(story.attempt, story.now))
     assert asked == [100, 130, 191] and {message["msg"] for message in story.said()} == {"hello"}
+
+
+def test_an_asynchronous_token_renews_the_login_on_the_same_connection(story: Story) -> None:
+    story.take(story.machine.token_arrived({"token": "fresh"}, story.now))
+    assert story.said() == [{"msg": "login", "token": "fresh", "user": "ann", "id": 1}]
+    assert story.machine.state is State.READY
+    assert story.effects == []
+
+
+def test_a_failure_to_get_a_token_for_a_renewal_keeps_the_session(story: Story) -> None:
+    story.take(story.machine.token_arrived(OSError("the site is down"), story.now))
+    assert story.machine.state is State.READY
+    assert story.said() == []

@@ -1,9 +1,12 @@
 """A process counts as busy before it is saturated, and that state does not flap."""
 
 import asyncio
+import ctypes
 import threading
 import time
+from contextlib import closing
 from itertools import groupby
+from types import SimpleNamespace
 
 import pytest
 
@@ -62,3 +65,20 @@ def test_the_clock_counts_blocking_calls_but_not_the_wait_for_events():
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         busy_s, elapsed_s = runner.run(measure())
     assert 0.05 <= busy_s <= elapsed_s - 0.005
+
+
+@pytest.mark.linux("other builds of uvloop may hide the idle time")
+def test_the_clock_reads_idle_times_beyond_32_bits(monkeypatch):
+    one_hour_ns = ctypes.CFUNCTYPE(ctypes.c_uint64, ctypes.c_void_p)(lambda loop: 3_600 * 10**9)
+    # ctypes assumes that a library's function returns an int.
+    exported = ctypes.cast(one_hour_ns, ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p))
+    libuv = SimpleNamespace(uv_loop_configure=lambda loop, option: 0, uv_metrics_idle_time=exported)
+    monkeypatch.setattr(ctypes, "PyDLL", lambda path: libuv)
+    with closing(new_event_loop()) as loop:
+        assert busy_clock(loop)() <= time.monotonic() - 3_600
+
+
+def test_a_sample_returns_the_time_that_it_covers():
+    utilization = Process().utilization
+    assert utilization.sample(2.0) == 2.0
+    assert utilization.sample(2.0) == 0.0

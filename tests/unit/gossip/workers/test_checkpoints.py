@@ -3,6 +3,7 @@
 import pytest
 
 from connserver.cluster.messages import Archived
+from gossip.admin import replica_commands
 from gossip.alerts.registry import AFTER_S
 from gossip.consensus.replica_state import ReplicaTiming
 from tests.unit.gossip.mesh import serving
@@ -64,3 +65,20 @@ def test_a_log_without_a_worker_waits_until_it_is_half_full(mesh):
     assert log(mesh).base == 0
     write_and_archive(mesh, 100)
     assert log(mesh).base > 0 and log(mesh, "n1").base == 0
+
+
+def test_workers_need_checkpoints_for_a_while_after_a_command_finds_the_archive_lacking(mesh, monkeypatch):
+    def needs_checkpoint():
+        return mesh.role("n3", mesh.worker("n3", 1).identity).needs_checkpoint
+
+    monkeypatch.setattr(replica_commands, "DOUBT_S", 3.0)
+    report(mesh, checkpoint_era=1, checkpoint_op=20)
+    assert mesh.archive.op < log(mesh).base
+    assert not needs_checkpoint()
+
+    mesh.result("n3", "recover.look", group=1, node="n3")
+    mesh.run(2.0)  # the node acts on it within a second, and then tells its workers
+    assert needs_checkpoint()
+
+    mesh.run(3.0)
+    assert not needs_checkpoint()

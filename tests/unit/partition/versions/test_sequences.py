@@ -11,6 +11,7 @@ from connserver.limits import OBJECT_BYTES
 from connserver.protocol.ids import parse_oid
 from connserver.testing import TestWorld
 from partition.loading.assembly import assemble
+from partition.testing.updates import Update
 from tests.support.updates import refusal, update, version
 
 
@@ -415,3 +416,38 @@ def refund(ctx, user: str, last: Player): REFUNDS.append(last.gold)
     twins.world.use([version(CENTS + hooks, REFUNDS=refunds).plugin])
     twins.world.advance(5)
     assert refunds == [500, 500]
+
+
+def test_without_an_edition_the_operator_is_asked_about_a_new_default_in_a_migration():
+    twins = Twins()
+    twins.update(game(f"{GOLD}; gems: int = 50"))
+    cluster = twins.world._cluster
+    new = assemble([version(game(f"{GOLD}; gems: int = 70", scaled("gold", 10))).plugin])
+    change = Update(cluster.groups, cluster.plugins, new, {}, cluster._declarations, cluster.now)
+    (impact,) = change.conclude(delete_data=False, allow_harm=False).impacts
+    assert "gems" in impact.text
+    assert impact.asks
+
+
+def test_an_edition_stops_the_removal_of_an_avatars_field():
+    def realm(fields):
+        return f"""
+        from connserver.world import Avatar, TileMap, World
+        plugin = Plugin("game", "1", edition=2027)
+        realm = World(plugin, "realm", TileMap.empty(32, 32), zone_size=32, sight=8)
+        @realm.avatar("hero")
+        class Hero(Avatar): {fields}
+        """
+
+    world = TestWorld([version(realm(f"{GOLD}; gems: int = 0")).plugin], partitions=1)
+    world.login("ann").join("realm")
+    (hero,) = world.all("hero")
+    world.put(hero, gems=3)
+    assert "Hero.gems is removed" in refusal(world, realm(GOLD))
+
+
+def test_a_live_migration_cannot_run_again_under_a_new_number_with_edited_code():
+    twins = Twins(gold=5)
+    twins.update(CENTS)
+    assert "keep to=2" in refusal(twins.world, game(GOLD, scaled("plays", 1), scaled("gold", 1000, to=3)))
+    assert twins.values() == [500, 500]

@@ -162,3 +162,12 @@ def test_support_finds_a_payment(arguments: dict, expected: list[str]) -> None:
     while pages[-1]["next"]:
         pages.append(shop.command(ListLedger, 0, limit=1, after=pages[-1]["next"], **arguments))
     assert sorted(row["reference"] for page in pages for row in page["rows"]) == expected
+
+
+def test_a_payment_can_be_assigned_to_the_player_whom_it_names() -> None:
+    shop = Shop()
+    shop.pay("p1", product="gems")
+    shop.products.add("gems")
+    shop.on_parked(AssignPayment, user="annabel")
+    assert shop.orders() == ["p1"]
+    assert not shop.world.parked

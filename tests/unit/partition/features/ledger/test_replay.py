@@ -252,3 +252,20 @@ def test_after_any_restores_each_payment_is_credited_once_or_listed(seed: int) -
         listed = [row.arguments.split("'")[1] for row in shop.world.parked]
         assert sorted(credited + listed) == sorted(payments)
     shop.world.check()
+
+
+def test_a_payment_that_always_times_out_is_parked_and_keeps_nobody_out() -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    shop.ann.call("game.redeem", order="p1", is_recorded=True)
+    shop.cluster.load_backup(backup, [])
+    with shop.world.faults(timeouts=1.0, only="game.credit"):
+        shop.world.advance(5)
+        assert login(shop, "bob") == "ok"
+        assert len(shop.world.parked) == 1
+
+
+def test_the_plan_of_a_restore_lists_the_later_entries_in_order() -> None:
+    backup = [Entry(key=1, at=1).image(16)]
+    later = [*backup, Entry(key=2, at=3).image(32), Entry(key=3, at=2).image(48)]
+    assert [row.at for row in Merge(backup, later, ()).replayed()] == [2, 3]

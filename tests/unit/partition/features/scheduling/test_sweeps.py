@@ -97,6 +97,7 @@ def test_a_sweep_waits_for_its_plugin() -> None:
     world.use([other], allow_harm=True)
     world.advance(60)
     assert world.fields(ann)["gold"] == 0 and running(world) == 1
+    assert [row.arguments for row in world.parked] == ["gold=5"]
     world.use([plugin])
     world.advance(1)
     assert world.fields(ann)["gold"] == 5 and not running(world)

@@ -29,7 +29,10 @@ def world() -> TestWorld:
     def look(ctx: Any, me: Player) -> None:
         me.secret += 1
 
-    for function in (take, look):
+    def reset(ctx: Any, me: Player) -> None:
+        ctx.objects.delete(me)
+
+    for function in (take, look, reset):
         function.__annotations__["me"] = Player
         plugin.method(f"player.{function.__name__}")(function)
     return TestWorld([plugin])
@@ -103,3 +106,13 @@ def test_changing_plugins_without_shared_fields_sends_nothing() -> None:
     assert client.call("player.look")["status"] == 0
     game.advance(1)
     assert client.events() == []
+
+
+def test_a_client_does_not_keep_the_fields_of_its_deleted_user_object() -> None:
+    game = world()
+    ann = game.login("ann")
+    ann.call("player.take", what="key")
+    state = mirrored(ann, {})
+    assert state["bag"] == ["key"]
+    assert ann.call("player.reset")["status"] == 0
+    assert not mirrored(ann, state).get("bag")
