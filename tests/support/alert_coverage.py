@@ -15,6 +15,7 @@ from tests.support import shared
 
 QUICK_SUITE = frozenset(
     {
+        "archive-failover",
         "checkpoint-failed",
         "disk-filling",
         "game-down",
