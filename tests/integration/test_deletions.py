@@ -56,6 +56,7 @@ class Host:
     def edit(self, **changes: int) -> ClusterConfig:
         values = LAST_RUN | changes
         self.file.write_text(
+            '[cluster]\nname = "demo"\n'
             f"[storage]\ndsn = {json.dumps(self.dsn)}\nhistory_days = {values['history_days']}\n"
             f"[rooms]\nidle_s = {values['idle_s']}\n"
             f"[auth]\nsession_max_age_s = {values['session_max_age_s']}\n"
