@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from connserver.admin.host.checks.prerequisites import missing_name, other_game
-from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.database import is_running
 from connserver.admin.host.startup_progress import progress
 from connserver.admin.host.supervision import run_supervisor
@@ -142,7 +141,7 @@ def dev_command(
             f"{config.file} has nodes on several machines, but `dev` runs all nodes on one; use "
             "`cs-cluster up`"
         )
-    for notice in filter(None, (missing_name(config), other_game(config), no_way_back(config))):
+    for notice in filter(None, (missing_name(config), other_game(config))):
         echo(notice, err=True)
     if is_running(config):
         raise ClusterError(f"{config.cluster.name} is already running; stop it with `cs-cluster down`")

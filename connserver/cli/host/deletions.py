@@ -38,10 +38,13 @@ def announce(lines: Sequence[str], question: str, *, yes: bool) -> None:
 
 
 def confirm_start(config: ClusterConfig, *, yes: bool) -> None:
-    """Announce what a start with this cluster.toml deletes. If nobody can confirm it, say what is kept."""
+    """Announce what a start upgrades for good or deletes. If nobody can confirm it, say what is kept."""
+    from connserver.admin.host.checks.retired_levels import no_way_back
     from connserver.admin.host.deletions import deletions_at_start
     from connserver.admin.host.held_retentions import confirm_retentions, unconfirmed_retentions
 
+    if warning := no_way_back(config):
+        announce([warning], "Start this version with this data?", yes=yes)
     if not (yes or is_attended()):
         for change in unconfirmed_retentions(config):
             echo(

@@ -15,7 +15,6 @@ import click
 from connserver import system
 from connserver.admin.backup.restore import is_loaded, load_new_world, pending_restore
 from connserver.admin.host.checks.prerequisites import file_faults, full_disks, missing_name, other_game
-from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.checks.stored_state import unfinished_upgrade
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
@@ -247,10 +246,10 @@ def _run_service(config: ClusterConfig, companion: Companion | None) -> int:
 
 
 def _check_start(config: ClusterConfig, *, yes: bool) -> None:
-    """Refuse a start that cannot work, print warnings, and confirm any deletion of data."""
+    """Refuse a start that cannot work, print warnings, and confirm what cannot be undone."""
     if faults := file_faults(config):
         raise ConfigError(faults)
-    for check in (missing_name, other_game, full_disks, no_way_back, unfinished_upgrade):
+    for check in (missing_name, other_game, full_disks, unfinished_upgrade):
         if warning := check(config):
             echo(warning, err=True)
     if not is_running(config):
