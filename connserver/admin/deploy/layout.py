@@ -22,6 +22,8 @@ UPDATE: Final = "update.json"
 RESTORED: Final = "restored.sha256"
 LOG: Final = "deploy.log"
 UPGRADE_BACKUP: Final = "before-upgrade.backup"
+RETIRED_BACKUP: Final = "old-formats.backup"
+"""Replaces UPGRADE_BACKUP for data of a retired feature level, so that later deployments keep it."""
 
 SETTINGS: Final = "cluster.toml"
 MANIFEST: Final = "manifest.json"

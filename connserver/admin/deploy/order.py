@@ -54,6 +54,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     * `adds_login`: the new settings need a login handler, which the running plugins may lack.
     * `needs_finish`: the new plugins use a feature of the new ConnServer.
     * `may_keep_environment`: they may need the migrations of a version that only the old environment loads.
+    * `raises_level`: the game data has a retired feature level, which the new ConnServer raises for good.
+    * `reaches_archive`: with `raises_level`, whether this stopped machine can open the database.
     """
 
     machines: int = 1
@@ -68,6 +70,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     adds_login: bool = False
     needs_finish: bool = False
     may_keep_environment: bool = False
+    raises_level: bool = False
+    reaches_archive: bool = True
 
 
 def on_each(machines: Sequence[int], *actions: Action, is_undo: bool = False) -> list[Step]:
@@ -91,7 +95,10 @@ def decide(facts: Sequence[Facts]) -> list[Step]:
     # Running machines come first, because the first one performs the steps that concern the whole cluster.
     machines = sorted(range(len(facts)), key=lambda machine: not facts[machine].is_running)
     first = machines[:1]
-    backup = on_each(first, Action.BACKUP) if any(each.changes_environment for each in facts) else []
+    with_archive = [each for each in machines if facts[each].reaches_archive] or first
+    backup = (
+        on_each(with_archive[:1], Action.BACKUP) if any(each.changes_environment for each in facts) else []
+    )
     finish = on_each(first, Action.FINISH) if any(each.needs_finish for each in facts) else []
     files = on_each(machines, Action.FILES)
     plugins = on_each(first, Action.PLUGINS)

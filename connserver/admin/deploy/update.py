@@ -36,6 +36,8 @@ class Observation(Struct, frozen=True, kw_only=True):
     old_plugins: Sequence[str] = ()
     has_new_files: bool = False
     has_new_environment: bool = False
+    has_raised_level: bool = False
+    """Whether this update has raised a retired feature level, which rules out the previous ConnServer."""
 
 
 class Machines(Protocol):
@@ -84,6 +86,7 @@ def rescue(perform: Callable[[Step], None], works: Callable[[], bool], say: Call
 
     `works` waits until the game is served, and fails if this machine is stopped or cannot load its plugins.
     All machines try the previous version first, and so end with it unless the game data has the new plugins.
+    `perform` refuses the previous version once this machine has raised a retired feature level.
     """
 
     def start(*, is_undo: bool) -> bool:
@@ -127,6 +130,10 @@ class _Recovery:
             self._say("Continuing, because the new version already serves")
             self._attempt(*dict.fromkeys(step.action for step in remaining), among=remaining)
             return
+        if any(each.has_raised_level for each in self._observed.values()):
+            self._say("Keeping the new environment, because the game data already has its formats")
+            self._start_idle_machines()
+            return
         self._say("Returning to the previous version")
         if Action.STOP in actions:
             has_started = self._undo_stop(actions)
@@ -138,6 +145,13 @@ class _Recovery:
         if not is_serving:
             self._say("Starting the new version, because the previous one does not serve")
             self._attempt(Action.STOP, Action.FILES, Action.START, Action.AWAIT)
+
+    def _start_idle_machines(self) -> None:
+        """Start the new version wherever the game is not served."""
+        idle = [machine for machine in self._reachable if not self._observed[machine].is_serving]
+        if idle:
+            actions = (Action.STOP, Action.FILES, Action.START)
+            self._attempt(*actions, Action.AWAIT, among=on_each(idle, *actions))
 
     def _undo_stop(self, actions: Sequence[Action]) -> bool:
         """Return whether the previous version has started."""

@@ -81,13 +81,19 @@ def existing_database(config: ClusterConfig) -> Iterator[str]:
         raise ClusterError(f"there is no database in {folder}")
 
 
-def _require_holder(config: ClusterConfig) -> None:
-    """Refuse to open this machine's embedded database if another has replaced it."""
+def is_archive_elsewhere(config: ClusterConfig) -> bool:
+    """Whether the current archive is in the embedded database of another machine."""
     from connserver.config import Locations
     from connserver.storage.generations import stored_generation
 
     archive = stored_replacement(config)
-    if is_shared(config) and stored_generation(Locations(config).storage_dir) < archive.generation:
+    return is_shared(config) and stored_generation(Locations(config).storage_dir) < archive.generation
+
+
+def _require_holder(config: ClusterConfig) -> None:
+    """Refuse to open this machine's embedded database if another has replaced it."""
+    if is_archive_elsewhere(config):
+        archive = stored_replacement(config)
         raise ClusterError(
             f"this machine is stopped, and does not have the current archive ({archive.description}); start "
             "it, or run the command on a machine that is running"

@@ -22,7 +22,7 @@ from connserver.admin.deploy.server.game_directory import GameDirectory
 from connserver.admin.deploy.server.rehearsal import Rehearsal, passes_probe, risks_of
 from connserver.admin.host import service
 from connserver.admin.host.checks.retired_levels import no_way_back
-from connserver.admin.host.database import existing_database, is_running
+from connserver.admin.host.database import existing_database, is_archive_elsewhere, is_running
 from connserver.admin.host.libraries import declaring_folders
 from connserver.admin.host.rolling import try_status
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
@@ -85,10 +85,13 @@ def find_facts(game: GameDirectory, unit: ServiceUnit) -> Facts:
                 return facts  # a single change is checked as it is made
         elif warning := no_way_back(config):
             print(f"Note: {warning}")
+            facts = replace(facts, raises_level=True, reaches_archive=not is_archive_elsewhere(config))
         print("Checking the plugins against the game data")
         try:
             findings = run_rehearsal(game, config, unit.account)
         except ConnServerError as error:
+            if facts.raises_level and facts.reaches_archive:
+                raise  # if the plugins failed after the start, the previous release could not return
             if facts.changes_environment and is_served(config):
                 raise
             print(f"  Skipped, since this deployment may be the repair: {error}")

@@ -15,7 +15,14 @@ from msgspec import Struct
 
 from connserver.admin.backup.marks import mark_restore_point
 from connserver.admin.client import Admin
-from connserver.admin.deploy.layout import SETTINGS, TAKEN_OVER, UPDATE, UPGRADE_BACKUP, TakenOver
+from connserver.admin.deploy.layout import (
+    RETIRED_BACKUP,
+    SETTINGS,
+    TAKEN_OVER,
+    UPDATE,
+    UPGRADE_BACKUP,
+    TakenOver,
+)
 from connserver.admin.deploy.order import Action, Facts, Step
 from connserver.admin.deploy.server.commands import Commands, IndentedProgress
 from connserver.admin.deploy.server.convergence import (
@@ -36,6 +43,7 @@ from connserver.admin.deploy.server.outcome import (
 )
 from connserver.admin.deploy.update import Observation, rescue
 from connserver.admin.host.blockers import find_blockers
+from connserver.admin.host.checks.retired_levels import no_way_back
 from connserver.admin.host.last_copy import protect_last_copies
 from connserver.admin.host.readiness import READY_TIMEOUT_S, why_not_ready
 from connserver.admin.host.rolling import try_status
@@ -117,6 +125,14 @@ class ThisMachine:
         """The commands of the environment that the service uses now."""
         return Commands(self._unit.python, self._game.path)
 
+    def _has_raised_level(self) -> bool:
+        if not self.before.facts.raises_level:
+            return False
+        try:
+            return not no_way_back(self._config)
+        except ConnServerError:
+            return False  # this release cannot have started with settings that it does not load
+
     def mark(self) -> None:
         """Save the restore point for `restore --before deploy`."""
         if self.before.facts.is_running:
@@ -126,6 +142,9 @@ class ThisMachine:
 
     def perform(self, step: Step) -> None:
         """See `Machines`."""
+        if step.is_undo and self._has_raised_level():
+            # This stops a rescue, and a recovery that has looked just before a slow start raised the level.
+            raise ClusterError(f"the game data has the new formats, so only {RETIRED_BACKUP} leads back")
         try:
             self._perform(step.action, self._old if step.is_undo else self._new, is_undo=step.is_undo)
         except (ConnServerError, OSError) as error:
@@ -168,7 +187,8 @@ class ThisMachine:
                     raise ClusterError("the game is not served after its start; see `cs-cluster logs` there")
 
     def _back_up(self) -> None:
-        file = self._game.home / UPGRADE_BACKUP
+        is_only_way_back = self.before.facts.raises_level
+        file = self._game.home / (RETIRED_BACKUP if is_only_way_back else UPGRADE_BACKUP)
         print(f"Taking a backup, {file}")
         with suppress(ClusterError):  # an interrupted deployment can leave settings that it does not know
             self._old.output("backup", file)
@@ -176,7 +196,7 @@ class ThisMachine:
         try:
             self._new.output("backup", file)
         except ClusterError as error:
-            if is_service_running(self._game):
+            if is_only_way_back or is_service_running(self._game):
                 raise
             print(f"  Skipped, since this deployment may be the repair: {error}")
 
@@ -274,7 +294,7 @@ class ThisMachine:
     def observe(self, machine: int = 0) -> Observation:
         """See `Machines`."""
         if not self._serves_within(OBSERVE_TIMEOUT_S):
-            return Observation()
+            return Observation(has_raised_level=self._has_raised_level())
         game = self._game
         plugins, groups = read_plugins(self._config)
         pending = plugin_changes(load_for_other_host(game.staged / SETTINGS), game.path, plugins, groups)
@@ -288,6 +308,7 @@ class ThisMachine:
             old_plugins=sorted({name for name, _ in outdated}),
             has_new_files=game.is_switched,
             has_new_environment=self._installed != self._old,
+            has_raised_level=self._has_raised_level(),
         )
 
 
