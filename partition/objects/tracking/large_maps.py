@@ -2,7 +2,17 @@
 
 The live value is a `WatchedMap`, so only the entries that a callback has used are compared, whatever else the
 map holds. A large list or map among the entries of a stored field gets an *inner* baseline when it is first
-used, as if it were a field and this map its object.
+used, as if it were a field and this map its object. `baselines.Baseline` documents the public methods.
+
+The code relies on three things:
+
+* Order. `_exact` has the order of the committed map. A dict appends new keys, so the live map consists of the
+  surviving keys in that order, followed by the added ones. A key that was removed and set again is in both
+  `removed` and `added`.
+* Reference counts. `owns_field` and `owns_items` take any extra reference for a plugin's. A variable that
+  holds the map or an entry during these calls therefore causes a needless copy in every transaction.
+* Unrecorded access. `dict.update(value, ...)` and the like bypass the `WatchedMap`, which would count the
+  access as a use.
 """
 
 from __future__ import annotations
@@ -10,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from itertools import compress, islice, repeat
 from operator import eq, ne, not_
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
@@ -31,6 +41,10 @@ MAX_BLIND_COPIES = 16
 INNER_BYTES = 2_048
 """From this packed size on, an entry gets an inner baseline."""
 
+_State: TypeAlias = tuple[set[str], dict[str, bytes], dict[str, Update], list[Block]]
+"""The `Update.state` of a map: the removed keys, the exact forms of the changed and added entries, the
+updates of the inner baselines, and the new blocks. A named tuple would cost a call for each change."""
+
 
 class LargeMap:
     """The packed entries of a map, in its order."""
@@ -40,10 +54,10 @@ class LargeMap:
     def __init__(self, field: Field, value: dict[str, Any]) -> None:
         self._field = field
         self._exact = dict(zip(value, pack_each_exact(value.values()), strict=True))
-        """The exact form of each value, which is that of None if it has an inner baseline."""
+        """The exact form of each value. One with an inner baseline has a packed None, to keep its place."""
         self._inner: dict[str, LargeMap | LargeList] = {}
         self._inner_values: Attributes = {}
-        """What `before` is for a field."""
+        """The entries that have inner baselines, which take this dict as their argument `before`."""
         assert field.type.entry is not None
         self._may_nest = not (field.transient or field.violations) and any(
             map(field.type.entry.narrowed, (list, dict))
@@ -62,6 +76,7 @@ class LargeMap:
         value.forget()
 
     def _used_inner(self, value: WatchedMap) -> list[str]:
+        """Return the keys with inner baselines that the callback may have used, as plain strings."""
         return sorted(self._inner if value.is_exposed else map(str.__str__, self._inner.keys() & value.used))
 
     def differs(self, value: Any) -> bool:
@@ -88,10 +103,12 @@ class LargeMap:
             return None
         removed = exact.keys() & value.removed
         added: list[str] = []
-        if count := len(value) - len(exact) + len(removed):
-            added = self._added_keys(value, count)
+        added_count = len(value) - len(exact) + len(removed)
+        if added_count:
+            added = self._added_keys(value, added_count)
+        # `existing` gets the surviving keys whose entries may have changed.
         if value.is_exposed:
-            existing = list(islice(dict.keys(value), len(value) - count))
+            existing = list(islice(dict.keys(value), len(value) - added_count))
         else:
             existing = list(filter(exact.__contains__, value.used - removed if removed else value.used))
         inner: dict[str, Update] = {}
@@ -104,9 +121,11 @@ class LargeMap:
         # A plugin may have used a Ref or an enum to look up the string that equals it.
         keys = set(map(str.__str__, (*changed, *removed)))
         if field.transient:
-            return Update((removed, changed, inner, self._blocks), keys)
+            state: _State = (removed, changed, inner, self._blocks)
+            return Update(state, keys)
         blocks, stored, parts = self._store(value, keys, removed, added, inner)
-        return Update((removed, changed, inner, blocks), keys | inner.keys(), stored, parts)
+        state = (removed, changed, inner, blocks)
+        return Update(state, keys | inner.keys(), stored, parts)
 
     def _store(
         self, value: WatchedMap, keys: set[str], removed: set[str], added: list[str], inner: dict[str, Update]
@@ -153,6 +172,8 @@ class LargeMap:
                     updates[key] = update
                 self._inner_values[key] = value[key]
             else:  # the handler has replaced a list by a number, for example, so the inner baseline goes
+                # `_exact` needs the committed entry, which this call leaves in `_inner_values`. It gets
+                # a throwaway dict in place of `value`, which must keep the handler's new entry.
                 self._restore_inner({}, key)
                 self._exact[key] = pack_exact(normalized(self._inner_values[key]))
                 del self._inner[key], self._inner_values[key]
@@ -166,7 +187,8 @@ class LargeMap:
         field = replace(self._field, name=key, type=type_)
         inner = LargeList(field, entry, len(self._exact[key])) if type_.is_list else LargeMap(field, entry)
         self._inner_values[key] = entry if type_.is_list else watched(entry, nested=type_.nested)
-        self._inner[key], self._exact[key] = inner, pack_exact(None)
+        self._inner[key] = inner
+        self._exact[key] = pack_exact(None)
 
     def _added_keys(self, value: WatchedMap, count: int) -> list[str]:
         added = list(islice(reversed(value), count))[::-1]  # new entries are at the end
@@ -198,37 +220,54 @@ class LargeMap:
         return adopted
 
     def _renew(self, value: WatchedMap, existing: list[str], added: list[str]) -> dict[str, bytes]:
-        """Check these entries and replace them by copies. Returns the exact form of those that changed."""
+        """Check these entries, and copy those that a plugin may hold. Return the changed ones' exact forms.
+
+        Four parallel lists describe the entries, so that the loops run in C: their `keys`, their live values
+        (`items`), and their exact forms now (`packed`) and in the baseline (`former`, None if added).
+        """
         field = self._field
         keys = existing + added
         type_ = field.type.values
         assert type_ is not None
         former: list[Any] = [*map(self._exact.__getitem__, existing), *repeat(None, len(added))]
-        items = list(dict.values(value)) if value.is_exposed and not self._inner else entries_at(value, keys)
+        is_whole_map = value.is_exposed and not self._inner  # in its order, so no lookups are needed
+        items = list(dict.values(value)) if is_whole_map else entries_at(value, keys)
         try:
             packed = pack_each_exact(items)
         except PACK_ERRORS:
-            packed = None
-        if packed is not None and any(same := list(map(eq, packed, former))):
-            is_owned = type_.levels == 1 or (len(keys) > MAX_BLIND_COPIES and owns_items(items, type_.levels))
-            if is_owned or type_.decode is not None:  # entries with the same exact form need no check
-                if not is_owned:
+            packed = None  # `checked_copy` converts the offending value, or refuses it
+
+        # As a shortcut, drop the entries from the lists that have the same exact form as before.
+        same = [] if packed is None else list(map(eq, packed, former))
+        if packed is not None and any(same):
+            if type_.levels == 1:
+                is_owned = True  # the entries are immutable
+            else:
+                is_owned = len(keys) > MAX_BLIND_COPIES and owns_items(items, type_.levels)
+            may_skip_check = is_owned or type_.decode is not None
+            if may_skip_check:
+                if not is_owned:  # a plugin that has kept an entry could change it after its callback
                     copies = unpack_exact(_as_list(list(compress(packed, same))))
                     dict.update(value, zip(compress(keys, same), copies, strict=True))
                 if all(same):
                     return {}
                 differs = list(map(not_, same))
-                keys, items = list(compress(keys, differs)), list(compress(items, differs))
-                packed, former = list(compress(packed, differs)), list(compress(former, differs))
+                keys = list(compress(keys, differs))
+                items = list(compress(items, differs))
+                packed = list(compress(packed, differs))
+                former = list(compress(former, differs))
+
+        # Check and copy the remaining entries as one list.
         exact = None if packed is None else _as_list(packed)
         copies, exact_copies = checked_copy(type_, items, exact, field.transient)
         dict.update(value, zip(keys, copies, strict=True))
-        if packed is None or exact_copies != exact:
+        if packed is None or exact_copies != exact:  # the check has converted a value
             packed = pack_each_exact(copies)
         return dict(compress(zip(keys, packed, strict=True), map(ne, packed, former)))
 
     def commit(self, update: Update) -> bool:
-        removed, changed, inner, self._blocks = update.state
+        state: _State = update.state
+        removed, changed, inner, self._blocks = state
         for key in removed:
             del self._exact[key]
             if key in self._inner:
@@ -243,6 +282,7 @@ class LargeMap:
         name = self._field.name
         exact = self._exact
         if not owns_field(attributes, before, name) or before[name].removed or before[name].is_exposed:
+            # A plugin has replaced or kept the map, its order is lost, or any entry may differ: rebuild it.
             entries = zip(exact, unpack_exact(_as_list(exact.values())), strict=True)
             before[name] = watched(dict(entries), nested=self._field.type.nested)
             for key in self._inner:
@@ -255,12 +295,14 @@ class LargeMap:
             elif key in exact:
                 dict.__setitem__(value, key, unpack_exact(exact[key]))
             else:
-                dict.pop(value, key, None)
+                dict.pop(value, key, None)  # added, or only looked up
 
     def _restore_inner(self, value: Attributes, key: str) -> None:
+        """Put the committed entry of an inner baseline into both `_inner_values` and `value`."""
         self._inner[key].restore(value, self._inner_values)
         value[key] = self._inner_values[key]
 
 
 def _as_list(items: Collection[bytes]) -> bytes:
+    """Join packed values into a packed list."""
     return array_header(len(items)) + b"".join(items)
