@@ -7,6 +7,16 @@
 
 It waits for a lent object by the same rule as a `Borrow` (wait-die). That rule does not cover two undos in
 one queue, so only one runs at a time: all begin in the first group, which refuses a second one.
+
+An `UndoPart` is one object with its timers. Each of them has a planned `Reversal` if it changes, from which
+`_step_for` derives the `Step` that runs on the object. `body` is the ID under which the object is stored,
+which differs from its own for an entity away from its home. None has these meanings:
+
+* `reversal.present`: the object or timer does not exist now. With a `target`, the undo brings it back.
+* `reversal.target`: the undo deletes it. A timer with both `present` and `target` is cancelled and set again.
+* `reversal.volatile`: it does not change by itself. For a timer that does, this is an empty list.
+* `part.reversal`: only the object's timers change.
+* `part.edits`: the write-back deletes the object. With empty edits, it only ends the loan.
 """
 
 from __future__ import annotations
@@ -132,6 +142,7 @@ class UndoTransactions:
         self._router.send_after_commit(undo.parts[undo.at].to.stored_id, undo)
 
     def _wait(self, undo: UndoTransaction, body: int) -> None:
+        """Queue the undo for an object that is lent to another transaction."""
         loan = self._loans.loan_of(body)
         if loan is not None:
             is_younger = undo.ticket >= loan.ticket  # wait-die: only the older one may keep its loans
@@ -142,53 +153,57 @@ class UndoTransactions:
     def _check(self, undo: UndoTransaction, part: UndoPart) -> Edits:
         """Return the edits that reverse an object. Raises ClientError if it or its timers have changed."""
         body = part.to.stored_id
-        step = part.reversal
-        for planned in part.timers:
-            is_cancelled = planned.present is not None
-            repeats = planned.volatile is not None  # so its due time keeps changing
-            if is_cancelled and not repeats and not self._has_timer(body, planned):
-                raise ClientError("refused", f"the timer {planned.name} has fired or was changed")
-        if step is None:  # only its timers change
+        for timer_reversal in part.timers:
+            is_cancelled = timer_reversal.present is not None
+            repeats = timer_reversal.volatile is not None  # so its due time keeps changing
+            if is_cancelled and not repeats and not self._has_timer(body, timer_reversal):
+                raise ClientError("refused", f"the timer {timer_reversal.name} has fired or was changed")
+        reversal = part.reversal
+        if reversal is None:  # only its timers change
             return {}
         try:
             if part.to.oid in self._loans.withheld:
                 raise ClientError("refused", "is being erased")
-            if body in self._store and step.payment_stamp not in (None, self._payment_stamps.of(body)):
+            checks_payments = body in self._store and reversal.payment_stamp is not None
+            if checks_payments and reversal.payment_stamp != self._payment_stamps.of(body):
                 raise ClientError("refused", "has received a payment in the meantime")
-            return check_reversal(
-                self._dispatcher, body, step, self._step(part, step), self._rivals(undo, part, step)
-            )
+            step = self._step_for(part, reversal)
+            rivals = self._rivals(undo, part, reversal)
+            return check_reversal(self._dispatcher, body, reversal, step, rivals)
         except ClientError as error:
-            raise ClientError("refused", f"{_title(part, step)} {error.reason}") from None
+            raise ClientError("refused", f"{_title(part, reversal)} {error.reason}") from None
 
-    def _has_timer(self, body: int, planned: Reversal) -> bool:
+    def _has_timer(self, body: int, reversal: Reversal) -> bool:
         """Whether an object's timer is still the one that the plan cancels."""
-        timer = self._timers.find(body, planned.name)
-        fields = planned.present or {}
+        timer = self._timers.find(body, reversal.name)
+        fields = reversal.present or {}
         return timer is not None and all(
             getattr(timer, name) == value for name, value in fields.items() if name != "target"
         )
 
-    def _step(self, part: UndoPart, step: Reversal) -> Step:
+    def _step_for(self, part: UndoPart, reversal: Reversal) -> Step:
+        """Combine an object's planned reversal with the timers that it has gained since the plan."""
         timers = self._timers.of_objects({part.to.stored_id})
-        new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in step.timers}
-        expectation = Expectation(step.present, step.target, step.context or {}, step.has_timer, new_timers)
-        target = step.target
-        if step.present is None and target is not None:  # the undo brings a deleted object back
-            kind = self._dispatcher.plugins.kinds.by_name.get(step.kind)
+        new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in reversal.timers}
+        expectation = Expectation(
+            reversal.present, reversal.target, reversal.context or {}, reversal.has_timer, new_timers
+        )
+        target = reversal.target
+        if part.is_restored and target is not None:
+            kind = self._dispatcher.plugins.kinds.by_name.get(reversal.kind)
             if kind is not None and issubclass(kind.cls, Entity):
                 target = respawned(kind.cls, target, self._turn.world_time)
                 expectation = expectation._replace(target=target)
-        return Step(step.present, target, frozenset(step.counters), expectation, step.volatile)
+        return Step(reversal.present, target, frozenset(reversal.counters), expectation, reversal.volatile)
 
-    def _rivals(self, undo: UndoTransaction, part: UndoPart, step: Reversal) -> list[int]:
+    def _rivals(self, undo: UndoTransaction, part: UndoPart, reversal: Reversal) -> list[int]:
         """Return the other objects whose unique values the undo frees for this one."""
-        kind = self._dispatcher.plugins.kinds.by_name.get(step.kind)
+        kind = self._dispatcher.plugins.kinds.by_name.get(reversal.kind)
         if kind is None or not kind.unique:
             return []
         rivals = []
         for other in undo.parts:
-            if other is part or other.reversal is None or other.reversal.kind != step.kind:
+            if other is part or other.reversal is None or other.reversal.kind != reversal.kind:
                 continue
             if partition_of(other.to.stored_id) != partition_of(part.to.stored_id):
                 continue  # values are unique only within a partition
@@ -230,7 +245,11 @@ class UndoTransactions:
     # --- after the commit point ---
 
     def _write(self, undo: UndoTransaction) -> None:
-        """Write the objects from the index `undo.at` down, for as long as they are in this group."""
+        """Write the objects from the index `undo.at` down, for as long as they are in this group.
+
+        A recovery asks one group after another for committed undos in flight, and could miss one that moves
+        meanwhile. It would then release that undo's loans as orphans, so `note_forwarded` counts every hop.
+        """
         end = undo.at - PARTS_PER_TURN
         while undo.at >= 0:
             if undo.at == end:
@@ -266,62 +285,73 @@ class UndoTransactions:
     def _write_part(self, undo: UndoTransaction, part: UndoPart, body: int) -> str:
         """Change an object and its timers, and end its loan. Return why it could not be restored, or ""."""
         caller = replace(operator(undo.operator), action=undo.action)
-        step = part.reversal
-        back = WriteBack(ticket=undo.ticket, to=part.to, edits=part.edits, caller=caller, method=CALLED)
-        if step is None or not part.is_restored:
-            if part.timers and part.edits is not None:  # a deletion cancels them all
+        write_back = WriteBack(ticket=undo.ticket, to=part.to, edits=part.edits, caller=caller, method=CALLED)
+        if not part.is_restored:
+            is_deleted = part.edits is None  # which cancels all its timers
+            if part.timers and not is_deleted:
                 self._write_timers(part, body, Outcome(), caller)
-            self._router.send_first(body, back)
+            self._router.send_first(body, write_back)
             return ""
+        reversal = part.reversal
+        assert reversal is not None
         # A write-back cannot create an object. It only ends the loan, and `reverse` then restores the object.
-        self._router.send_first(body, back)
+        self._router.send_first(body, write_back)
         still_locked = [body] if body in self._store.lent else []  # for its waiters, which run later
         with self._store.unlocked(still_locked):
-            outcome = reverse(self._dispatcher, body, step, self._step(part, step), caller)
+            outcome = reverse(self._dispatcher, body, reversal, self._step_for(part, reversal), caller)
         self._write_timers(part, body, outcome, caller)
         if outcome.error is None:
             return ""
-        return f"this could not be restored: {_title(part, step)} {outcome.error.reason}"
+        return f"this could not be restored: {_title(part, reversal)} {outcome.error.reason}"
 
     def _write_timers(self, part: UndoPart, body: int, outcome: Outcome, caller: Caller) -> None:
         """Change an object's timers before `outcome` is applied, which can hand it over with them."""
-        for step in part.timers:
-            if step.present is not None and (timer := self._timers.find(body, step.name)) is not None:
+        # Cancel first: a timer that is set can have the name of one that is cancelled.
+        for reversal in part.timers:
+            is_cancelled = reversal.present is not None
+            if is_cancelled and (timer := self._timers.find(body, reversal.name)) is not None:
                 self._timers.remove(timer)
-        for step in part.timers:
-            if step.target is not None and body in self._store:
-                oid = self._objects.allocate(partition_of(body)) if step.entity else step.oid
-                self._timers.reverse(oid, None, {**step.target, "target": body})
+        for reversal in part.timers:
+            if reversal.target is not None and body in self._store:  # its restoration may have failed
+                oid = self._objects.allocate(partition_of(body)) if reversal.entity else reversal.oid
+                self._timers.reverse(oid, None, {**reversal.target, "target": body})
         self._outcomes.apply(outcome, caller)
 
 
 def _parts(reversals: list[Reversal]) -> list[UndoPart]:
-    """Join each object with its timers. Restored ones are written last, when their unique values are free."""
+    """Join each object with its timers, and return them in the order of borrowing."""
     parts: dict[int, UndoPart] = {}
-    for step in reversals:
-        to = _address_of(step)
+    for reversal in reversals:
+        to = _address_of(reversal)
         part = parts.get(to.oid) or UndoPart(to)
-        if step.kind == TIMER:
-            parts[to.oid] = replace(part, timers=[*part.timers, step])
+        if reversal.kind == TIMER:
+            parts[to.oid] = replace(part, timers=[*part.timers, reversal])
         else:
-            parts[to.oid] = replace(part, reversal=step)
-    # Writing goes through this list backward.
-    return sorted(parts.values(), key=lambda part: (partition_of(part.to.stored_id), not part.is_restored))
+            parts[to.oid] = replace(part, reversal=reversal)
+    return sorted(parts.values(), key=_borrowing_order)
 
 
-def _address_of(step: Reversal) -> Address:
-    """Return the object that must be borrowed for a step. For a timer, that is its target."""
-    if step.entity:
-        is_at_home = step.oid == step.entity
-        return Address(step.entity, 0 if is_at_home else step.oid)
-    if step.kind == TIMER:
-        timer = step.present or step.target or {}
+def _borrowing_order(part: UndoPart) -> tuple[int, int]:
+    """Sort by partition, which keeps each group's objects together, and then put restored objects first.
+
+    Writing goes backward, so a deleted object returns only after the others have freed its unique values.
+    """
+    return partition_of(part.to.stored_id), 0 if part.is_restored else 1
+
+
+def _address_of(reversal: Reversal) -> Address:
+    """Return the object that must be borrowed for a reversal. For a timer, that is its target."""
+    if reversal.entity:
+        is_at_home = reversal.oid == reversal.entity
+        return Address(reversal.entity, 0 if is_at_home else reversal.oid)
+    if reversal.kind == TIMER:
+        timer = reversal.present or reversal.target or {}
         return Address(timer["target"])
-    return Address(step.oid)
+    return Address(reversal.oid)
 
 
-def _title(part: UndoPart, step: Reversal) -> str:
-    return f"{step.kind} {step.name or format_oid(part.to.oid)}"
+def _title(part: UndoPart, reversal: Reversal) -> str:
+    return f"{reversal.kind} {reversal.name or format_oid(part.to.oid)}"
 
 
 def respawned(cls: type[Entity], fields: dict[str, Any], world_time: float) -> dict[str, Any]:
