@@ -587,7 +587,9 @@ class Cluster:
     def load_backup(self, backup: Checkpoint, leave_out: list[str]) -> None:
         """Do what `cs-cluster restore` does, up to the start of the groups. Time and the fakes go on."""
         stored = {image.oid: image for images in backup.images for image in images}
-        merge = Merge(stored.values(), [image for group in self.groups for image in group.store], leave_out)
+        merge = Merge.of(
+            stored.values(), [image for group in self.groups for image in group.store], leave_out
+        )
         if merge.unused_selectors:
             raise ValueError(f"{min(merge.unused_selectors)!r} matches nothing that would be applied again")
         stored |= {image.oid: image for image in merge.changes(backup.groups)}

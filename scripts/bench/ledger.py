@@ -50,7 +50,7 @@ def main() -> None:
     tracemalloc.stop()
     later = list(payments(count))
     started = time.process_time()
-    replayed = Merge(later[count // 100 :], later, ()).replayed()
+    replayed = Merge.of(later[count // 100 :], later, ()).replayed()
     print(f"a merge that finds {len(replayed):,} later entries: {time.process_time() - started:.1f} s")
 
 

@@ -106,7 +106,7 @@ def load_as(
         # To be consistent, the game data may have to go back a few seconds before its newest entries.
         newest = archived_ledger(connection)
         _become(connection, dsn, name=name, groups=groups, cluster_id=cluster_id, layout=layout)
-        merge = Merge(archived_ledger(connection), [*newest, *later], leave_out)
+        merge = Merge.of(archived_ledger(connection), [*newest, *later], leave_out)
         check(merge)
         write_images(connection, merge.changes(stored_groups(connection)))
 

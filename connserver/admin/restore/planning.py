@@ -143,7 +143,7 @@ def plan_restore(
         except StorageError as error:
             raise StorageError(str(error).replace(str(file), fetched.location)) from None
         later = later_ledger(config, backup, present.ledger, progress)
-        merge = Merge(contents.ledger, later, leave_out)
+        merge = Merge.of(contents.ledger, later, leave_out)
         refuse_unused_selectors(merge)
         progress.show("")
         _require_space(config, contents, present)

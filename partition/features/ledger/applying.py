@@ -93,6 +93,7 @@ class Applying:
             raise ClientError("not_found", NO_DETAILS)
 
     def _erase(self, oid: int, entry: Entry) -> None:
+        """Repeat an erasure. Its entry stays running until `Blanking.end_erasure`."""
         self._ledger.put(oid, replace(entry, state="running"))
         if name := self._core.dispatcher.user_name(entry.target):
             self._sessions.erasures.begin(name, source="restore")
@@ -103,10 +104,11 @@ class Applying:
             self._core.blanking.end_erasure(entry.target)
 
     def _call(self, oid: int, entry: Entry, details: Details) -> None:
+        """Apply an entry by its internal method. `_on_result` ends the entry."""
         core = self._core
         if entry.is_about_user and not entry.is_payment:
-            applies = self._prepare_user(entry)
-            if not applies:
+            has_user = self._prepare_user(entry)
+            if not has_user:
                 self._ledger.succeed(oid, entry)
                 return
         invocation = stored_call(
@@ -118,8 +120,9 @@ class Applying:
             invocation.named = entry.name
         if not entry.target:  # see `checked_fact`
             invocation = replace(invocation, me=None, positional=[None], partition=partition_of(oid))
-        if (outcome := self._attempt(oid, entry, invocation)) is None:
-            return
+        outcome = self._attempt(oid, entry, invocation)
+        if outcome is None:
+            return  # it stays pending
         name_missing_object(outcome, core.dispatcher, entry.target, entry.name)
         self._ledger.put(oid, replace(entry, state="running"))
         core.outcomes.apply(outcome, SYSTEM_CALLER, PendingRequest.of_call(oid))

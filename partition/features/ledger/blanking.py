@@ -49,7 +49,9 @@ class Blanking:
                 continue  # it comes from the later data, where this erasure has already run
             if entry.is_payment and not entry.is_about_user and _mentions(entry, user):
                 self._ledger.put(oid, _without_request(entry))
-        return min((page[-1].oid + 1 for page in pages if len(page) == PAGE_ENTRIES), default=None)
+        # Continue where the first full page ends. Entries of the other kind may then be examined twice.
+        full_pages = [page for page in pages if len(page) == PAGE_ENTRIES]
+        return min((page[-1].oid + 1 for page in full_pages), default=None)
 
     def blank_user(self, user: int) -> None:
         """Blank the entries of a user whose object an erasure has deleted."""
@@ -116,7 +118,7 @@ def _mentions(payment: Entry, user: ErasedUser) -> bool:
         return user.is_named_in(pack({"": [*details.arguments.values()]}))
     in_json = {json.dumps(user.name), json.dumps(user.name, ensure_ascii=False)}
     in_form = {user.name, quote(user.name), quote_plus(user.name)}
-    patterns = [rf"{re.escape(text)}(?!\s*:)" for text in in_json]
-    patterns += [rf"={re.escape(text)}(&|$)" for text in in_form]
+    patterns = [rf"{re.escape(text)}(?!\s*:)" for text in in_json]  # a JSON string that is not a key
+    patterns += [rf"={re.escape(text)}(&|$)" for text in in_form]  # a value in a query or a form
     text = f"{details.webhook.target}&{details.webhook.body.decode(errors='replace')}"
     return re.search("|".join(patterns), text) is not None

@@ -58,7 +58,7 @@ class Ledger:
         self._retries = executor.retries
         self._router = router
         self._last_time = 0.0
-        self._scanned = 0
+        self._last_scanned_id = 0
         self._due = inf
         router.handle(PlaceEntry, self._on_placed)
 
@@ -154,6 +154,7 @@ class Ledger:
             self.put(oid, entry)
 
     def _index(self, oid: int, entry: Entry | None) -> None:
+        """Update `pending` and the list of parked work for an entry, which is None if it was deleted."""
         self._retries.forget(oid)
         self.pending.pop(oid, None)
         if entry is None:
@@ -198,7 +199,7 @@ class Ledger:
         now = self._objects.turn.now
         if now < self._due:
             return
-        images = self._store.page(EXPIRING, self._scanned, SCAN_PAGE)
+        images = self._store.page(EXPIRING, self._last_scanned_id, SCAN_PAGE)
         for oid, entry in entries_in(images):
             if entry.expires > now:
                 continue
@@ -207,10 +208,10 @@ class Ledger:
             else:
                 self.delete(oid)
         if len(images) == SCAN_PAGE:
-            self._scanned = images[-1].oid
+            self._last_scanned_id = images[-1].oid
             self._due = now + SCAN_PAUSE_S
         else:
-            self._scanned = 0
+            self._last_scanned_id = 0
             self._due = now + SCAN_INTERVAL_S if self._store.count(EXPIRING) else inf
 
 

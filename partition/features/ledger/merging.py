@@ -2,6 +2,32 @@
 
 Entries are compared by their keys, never by the backup's time. After earlier restores, the later data need
 not descend from the backup, and either can have applied what the other has only listed.
+
+`known` is an entry on the backup's side, and `later` one from the later data. An entry that ends up pending
+is applied again, unless the operator leaves it out, which dismisses it. The first matching row counts.
+
+A decision (a ban, a role or an erasure):
+
+    known                       later                   outcome
+    none, pending or failed     dismissed or erased     later, as it is
+    any other                   dismissed or erased     known
+    newer                       any                     known
+    equally old and in effect   any                     known
+    applied                     left out                known
+    any other, or none          any                     later, pending
+
+A payment has several keys if it was given to another player. The most advanced entry of each side counts.
+The outcome is the payment's *holder*, and the entries under its other keys become moved:
+
+    known                       later                   outcome
+    any                         none                    nothing changes
+    moved                       any                     no holder yet: the backup's own call ends the move
+    applied or running          any                     known
+    has begun                   under another key       known, pending
+    any other, or none          moved                   later, failed
+    any other, or none          failed or dismissed     later, in that state
+    any other, or none          of an erased player     later, applied without running
+    any other, or none          any other               later, pending
 """
 
 from __future__ import annotations
@@ -32,7 +58,8 @@ from partition.messages.operations import Refusal
 MERGED_KINDS: Final = (*KINDS, StoredSecrets.KIND, Replay.KIND, ReplayPage.KIND)
 """The objects that a `Merge` needs."""
 
-_PRECEDENCE: Final = ("applied", "running", "pending", "failed", "dismissed", "moved")
+_MOST_ADVANCED_FIRST: Final = ("applied", "running", "pending", "failed", "dismissed", "moved")
+"""The states of a payment. "moved" is last, because such an entry only points to another one."""
 _INTERRUPTED: Final = Refusal("conflict", "a restore has interrupted its move to another player")
 
 
@@ -42,35 +69,31 @@ class _Stored(NamedTuple):
 
 
 class Merge:
-    """The ledger after a restore. `later` can have several versions of an entry, the newest last.
+    """The ledger after a restore, as `Merge.of` computes it."""
 
-    `leave_out` selects entries by their id, by TYPE or TYPE:SOURCE, or all with "all".
-    """
-
-    def __init__(self, backup: Collection[Image], later: Collection[Image], leave_out: Iterable[str]) -> None:
+    def __init__(self, backup: Collection[Image], selectors: set[str]) -> None:
         self.left_out: list[LedgerRow] = []
-        self.unused_selectors = set(leave_out) - {"all"}
-        self._selectors = set(leave_out)
+        self.unused_selectors = selectors - {"all"}
+        self.secrets: dict[str, EncryptedSecret] = {}
+        """The secrets that were set after the backup. A former value may have been replaced after a leak."""
+        self._selectors = selectors
         self._backup = backup
         self._used_ids = {image.oid for image in backup if image.data is not None}
-        unaffected = _unaffected(backup, later)
-        self._entries = _by_key(image for image in backup if image.oid not in unaffected)
-        self._changed: set[int] = set()
-        later_entries = _by_key(image for image in later if image.oid not in unaffected)
-        for stored in later_entries.values():
-            if not stored.entry.is_payment:
-                self._merge_decision(stored)
-        self._leave_out_selected()  # the payments depend on which erasures are repeated
-        self._erased = {
-            entry.target
-            for _, entry in self._entries.values()
-            if entry.type == "erasure" and entry.state != "dismissed"
-        }
-        for keys in _payments(self._entries, later_entries):
-            self._merge_payment(keys, later_entries)
-        self._leave_out_selected()
-        self.secrets = self._later_secrets(later)
-        """The secrets that were set after the backup. A former value may have been replaced after a leak."""
+        self._entries: dict[int, _Stored] = {}
+        """By key, the backup's entries with the changes so far. Those of `_skippable_ids` are missing."""
+        self._changed_keys: set[int] = set()
+        self._erased_users: set[int] = set()
+
+    @staticmethod
+    def of(backup: Collection[Image], later: Collection[Image], leave_out: Iterable[str]) -> Merge:
+        """Merge two ledgers. `later` can have several versions of an entry, the newest last.
+
+        `leave_out` selects entries by their id, by TYPE or TYPE:SOURCE, or all with "all".
+        """
+        merge = Merge(backup, set(leave_out))
+        merge._merge_entries(later)
+        merge._merge_secrets(later)
+        return merge
 
     def replayed(self) -> list[LedgerRow]:
         """The entries that will be applied, in order."""
@@ -80,17 +103,36 @@ class Merge:
         """Return what to write over the backup's objects. Deleted ones have no data."""
         unfinished = (image for image in self._backup if image.kind in (Replay.KIND, ReplayPage.KIND))
         images = [replace(image, data=None) for image in unfinished]
-        images += [entry.image(oid) for oid, entry in map(self._entries.__getitem__, self._changed)]
+        images += [entry.image(oid) for oid, entry in map(self._entries.__getitem__, self._changed_keys)]
         images += replay_images([oid for oid, _ in self._pending()], groups)
         if self.secrets:
             data = pack_record(StoredSecrets(_secrets_in(self._backup) | self.secrets))
             for first in groups.firsts:
                 images.append(Image(object_id(first, SECRETS_LOCAL), StoredSecrets.KIND, 1, data))
+        # The last image of an id counts, so a new replay replaces the deletion of an unfinished one.
         return list({image.oid: image for image in images}.values())
 
     def _pending(self) -> list[_Stored]:
         pending = (stored for stored in self._entries.values() if stored.entry.state == "pending")
         return sorted(pending, key=lambda stored: (stored.entry.at, stored.oid))
+
+    def _merge_entries(self, later: Collection[Image]) -> None:
+        skipped = _skippable_ids(self._backup, later)
+        self._entries = _by_key(image for image in self._backup if image.oid not in skipped)
+        later_entries = _by_key(image for image in later if image.oid not in skipped)
+
+        # Decisions come first, because the payments depend on which erasures are repeated.
+        for stored in later_entries.values():
+            if not stored.entry.is_payment:
+                self._merge_decision(stored)
+        self._leave_out_selected()
+        for _, entry in self._entries.values():
+            if entry.type == "erasure" and entry.state != "dismissed":
+                self._erased_users.add(entry.target)
+
+        for keys in _payments(self._entries, later_entries):
+            self._merge_payment(keys, later_entries)
+        self._leave_out_selected()
 
     def _merge_decision(self, later: _Stored) -> None:
         """Repeat a ban, a role or an erasure, unless the backup has it or a newer one about its subject."""
@@ -106,10 +148,9 @@ class Merge:
                 return
             if known.entry.at == entry.at and known.entry.state in IN_EFFECT_STATES:
                 return
-            if known.entry.state == "applied":
-                is_left_out = self._select(oid, entry)
-                if is_left_out:
-                    return  # the earlier decision stays in effect, and a further restore needs its entry
+            if known.entry.state == "applied" and self._is_selected(_selectors_of(oid, entry)):
+                self._record_left_out(oid, entry)
+                return  # the earlier decision stays in effect, and a further restore needs its entry
         self._put(oid, replace(entry, state="pending", error=None))
 
     def _merge_payment(self, keys: list[int], later_entries: dict[int, _Stored]) -> None:
@@ -118,12 +159,12 @@ class Merge:
         later = [later_entries[key] for key in keys if key in later_entries]
         if not later:
             return
-        newest = min(later, key=_precedence)
-        best_known = min(known, key=_precedence, default=None)
+        best_known = _most_advanced(known) if known else None
+        best_later = _most_advanced(later)
         if best_known is not None and best_known.entry.state == "moved":
             self._await_move(known, later)
             return
-        oid, holder = self._choose_holder(best_known, newest)
+        oid, holder = self._choose_holder(best_known, best_later)
         self._put(oid, holder)
         for other_oid, other in (*known, *later):
             if other.key != holder.key:
@@ -156,28 +197,26 @@ class Merge:
             return failed(replace(payment, successor=0), _INTERRUPTED)
         if payment.state in OWED_STATES:
             return payment
-        if payment.is_anonymous and payment.target in self._erased:
+        if payment.is_anonymous and payment.target in self._erased_users:
             return replace(payment, state="applied")  # its goods would be erased too
         return replace(payment, state="pending")
 
     def _leave_out_selected(self) -> None:
         for oid, entry in self._pending():
-            if self._select(oid, entry):
+            if self._is_selected(_selectors_of(oid, entry)):
+                self._record_left_out(oid, entry)
                 self._put(oid, replace(entry, state="dismissed"))
 
-    def _select(self, oid: int, entry: Entry) -> bool:
-        """Return whether the operator leaves an entry out, and note that."""
-        if not self._matches("all", format_oid(oid), entry.type, f"{entry.type}:{entry.source}"):
-            return False
-        self.left_out.append(replace(entry, state="dismissed").describe(oid))
-        return True
-
-    def _matches(self, *selectors: str) -> bool:
-        """Return whether the operator has given any of these selectors, and mark them as used."""
-        self.unused_selectors.difference_update(selectors)
+    def _is_selected(self, selectors: set[str]) -> bool:
+        """Whether the operator has given any of these selectors."""
         return not self._selectors.isdisjoint(selectors)
 
+    def _record_left_out(self, oid: int, entry: Entry) -> None:
+        self.left_out.append(replace(entry, state="dismissed").describe(oid))
+        self.unused_selectors -= _selectors_of(oid, entry)
+
     def _put(self, oid: int, entry: Entry) -> None:
+        """Set the entry of a key. It gets the id `oid` only if the key is new and that id is free."""
         if known := self._entries.get(entry.key):
             if known.entry == entry:
                 return
@@ -186,39 +225,57 @@ class Merge:
             oid = next(free for free in entry_ids(entry.slot(oid)) if free not in self._used_ids)
         self._entries[entry.key] = _Stored(oid, entry)
         self._used_ids.add(oid)
-        self._changed.add(entry.key)
+        self._changed_keys.add(entry.key)
 
-    def _later_secrets(self, later: Iterable[Image]) -> dict[str, EncryptedSecret]:
+    def _merge_secrets(self, later: Iterable[Image]) -> None:
         known = _secrets_in(self._backup)
-        secrets = {}
         for name, secret in _secrets_in(later).items():
             is_later = name not in known or known[name].updated < secret.updated
             if not is_later:
                 continue
-            if not self._matches("all", "secret", f"secret:{name}"):
-                secrets[name] = secret
-        return secrets
+            selectors = {"all", "secret", f"secret:{name}"}
+            if self._is_selected(selectors):
+                self.unused_selectors -= selectors
+            else:
+                self.secrets[name] = secret
 
 
-def _unaffected(backup: Collection[Image], later: Collection[Image]) -> set[int]:
-    """Return the ids of the entries that play no part in a merge. In a large ledger, that is nearly all."""
+def _selectors_of(oid: int, entry: Entry) -> set[str]:
+    """Return the selectors with which an operator can leave out this entry."""
+    return {"all", format_oid(oid), entry.type, f"{entry.type}:{entry.source}"}
+
+
+def _skippable_ids(backup: Collection[Image], later: Collection[Image]) -> set[int]:
+    """Return the ids of the backup's entries that a merge neither changes nor consults.
+
+    In a large ledger, that is nearly all, so skipping them saves time and memory.
+    """
     known = {image.oid: image for image in backup}
     changed = [image for image in later if image.oid not in known or known[image.oid].data != image.data]
-    needed_keys = {key for _, entry in entries_in(changed) for key in (entry.key, *entry.linked_keys)}
-    needed_keys.update(key for _, entry in entries_in(backup) for key in entry.linked_keys)
-    needed_ids = {image.oid for image in changed}
-    unaffected = set()
+    changed_ids = {image.oid for image in changed}
+    changed_keys: set[int] = set()
+    linked_keys = {key for _, entry in entries_in(backup) for key in entry.linked_keys}
+    for _, entry in entries_in(changed):
+        changed_keys.add(entry.key)
+        linked_keys.update(entry.linked_keys)
+
+    skippable = set()
     for oid, entry in entries_in(backup):
-        if entry.key in needed_keys or oid in needed_ids:
-            continue
+        if entry.key in changed_keys:
+            continue  # the later data has another version, perhaps under another id
+        if oid in changed_ids:
+            continue  # the later data may use this id for another key, which would be skipped with it
+        if entry.key in linked_keys or entry.predecessors:
+            continue  # all entries of a moved payment are merged together
         if entry.type == "erasure":
             continue  # it decides about later payments of its player
-        if entry.state == "applied" and not entry.predecessors:
-            unaffected.add(oid)
-    return unaffected
+        if entry.state == "applied":
+            skippable.add(oid)
+    return skippable
 
 
 def _by_key(images: Iterable[Image]) -> dict[int, _Stored]:
+    """Return the newest version of each entry. Of equally old ones, the last counts."""
     by_key: dict[int, _Stored] = {}
     for oid, entry in entries_in(images):
         if entry.key not in by_key or by_key[entry.key].entry.at <= entry.at:
@@ -226,13 +283,15 @@ def _by_key(images: Iterable[Image]) -> dict[int, _Stored]:
     return by_key
 
 
-def _precedence(stored: _Stored) -> int:
-    return _PRECEDENCE.index(stored.entry.state)
+def _most_advanced(entries: list[_Stored]) -> _Stored:
+    """Return the entry that stands for a payment on one side, given those under all its keys."""
+    return min(entries, key=lambda stored: _MOST_ADVANCED_FIRST.index(stored.entry.state))
 
 
 def _payments(*ledgers: dict[int, _Stored]) -> Iterator[list[int]]:
     """Yield the keys of each payment. It has several if it was given to another player."""
     entries = [entry for ledger in ledgers for _, entry in ledger.values() if entry.is_payment]
+    # Each key maps to all keys of its payment. Moves from A to B and from B to C join into {A, B, C}.
     linked: dict[int, frozenset[int]] = {}
     for entry in entries:
         if entry.linked_keys:

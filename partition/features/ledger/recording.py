@@ -79,11 +79,13 @@ class Recording:
         self._add(fact.partition, entry)
 
     def _place(self, partition: int, entry: Entry) -> None:
+        """Send an entry to the group of `partition`. It gets its `key` and `at` on the way."""
         if self._ledger.is_enabled:
             slot = slot_of_fact(partition, entry.target, entry.type, entry.reference)
             self._ledger.place(slot, replace(entry, at=self._ledger.next_time()))
 
     def _add(self, partition: int, entry: Entry) -> None:
+        """Store an entry in this group as applied, and fill in its `key` and `at`."""
         ledger = self._ledger
         if not ledger.is_enabled:
             return

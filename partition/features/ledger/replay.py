@@ -111,7 +111,7 @@ class Replayer:
             self._applying.start_pending(guard, has_time_left)
         while self._due <= now and has_time_left():
             self._due = now + ASK_INTERVAL_S
-            if self._core.number:
+            if self._core.number != 0:
                 self._router.send_volatile(0, AskReplay(self._oid))
             elif entry := self._current():
                 self._router.send_volatile(entry, ApplyEntry(entry))
@@ -161,6 +161,7 @@ class Replayer:
     def _on_apply(self, order: ApplyEntry) -> None:
         if not self._router.is_local(order.entry):  # a split has moved it
             return
+        # If the entry ends within `start`, `_on_entry_ended` must not report it too.
         self._asked = 0
         self._applying.start(order.entry, self._core.ticks.crash_guard)
         entry = self._ledger.get(order.entry)

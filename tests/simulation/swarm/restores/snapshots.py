@@ -51,7 +51,7 @@ def load(world: SwarmWorld, backup: Snapshot, present: Snapshot, leave_out: Sequ
     group_wide = [image for image in objects.values() if image.kind in regrouping.KINDS]
     begun = even_groups(backup.initial_groups)
     apply(objects, regrouping.regrouped(group_wide, begun, archive.groups, first_round))
-    merge = Merge(_ledger_in(objects.values()), [*backup.ledger, *present.ledger], leave_out)
+    merge = Merge.of(_ledger_in(objects.values()), [*backup.ledger, *present.ledger], leave_out)
     apply(objects, merge.changes(archive.groups))
     archive.objects = objects
     archive.round = first_round

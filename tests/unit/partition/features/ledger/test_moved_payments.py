@@ -31,7 +31,7 @@ def test_only_the_backups_call_continues_a_move_that_is_in_flight(was_moved_agai
     later = [*backup]
     if was_moved_again:
         later += [Entry(key=2, at=1, state="moved", successor=3).image(32), Entry(key=3, at=1).image(48)]
-    changes = Merge(backup, later, []).changes(even_groups(1))
+    changes = Merge.of(backup, later, []).changes(even_groups(1))
     states = {entry.key: entry.state for _, entry in entries_in(changes)}
     assert states == ({3: "moved"} if was_moved_again else {})
 
@@ -42,7 +42,7 @@ def test_a_move_counts_although_only_the_receivers_group_has_archived_it() -> No
     backup = ledger_of(shop)
     shop.on_parked(AssignPayment, user="bob")
     received = [entry.image(oid) for oid, entry in entries_in(ledger_of(shop)) if entry.name == "bob"]
-    changes = Merge(backup, [*backup, *received], []).changes(even_groups(1))
+    changes = Merge.of(backup, [*backup, *received], []).changes(even_groups(1))
     assert {entry.name: entry.state for _, entry in entries_in(changes)} == {
         "ghost": "moved",
         "bob": "pending",

@@ -209,7 +209,7 @@ def test_a_decision_waits_for_the_code_that_knows_its_arguments() -> None:
 )
 def test_an_unchanged_entry_can_settle_a_later_payment(unchanged: Entry, later: Entry) -> None:
     backup = [unchanged.image(16)]
-    changes = Merge(backup, [*backup, later.image(32)], ()).changes(even_groups(1))
+    changes = Merge.of(backup, [*backup, later.image(32)], ()).changes(even_groups(1))
     assert list(entries_in(changes)) == [(32, later)]
 
 
@@ -218,7 +218,7 @@ def test_a_replaced_secret_does_not_return() -> None:
         stored = StoredSecrets({name: EncryptedSecret(bytes(at), float(at)) for name, at in updated.items()})
         return Image(SECRETS_LOCAL, stored.KIND, 1, pack_record(stored))
 
-    changes = Merge([secrets(A=1, B=2)], [secrets(B=3, C=4)], ["secret:C"]).changes(even_groups(2))
+    changes = Merge.of([secrets(A=1, B=2)], [secrets(B=3, C=4)], ["secret:C"]).changes(even_groups(2))
     assert [image.data for image in changes] == 2 * [secrets(A=1, B=3).data]
 
 
@@ -268,4 +268,4 @@ def test_a_payment_that_always_times_out_is_parked_and_keeps_nobody_out() -> Non
 def test_the_plan_of_a_restore_lists_the_later_entries_in_order() -> None:
     backup = [Entry(key=1, at=1).image(16)]
     later = [*backup, Entry(key=2, at=3).image(32), Entry(key=3, at=2).image(48)]
-    assert [row.at for row in Merge(backup, later, ()).replayed()] == [2, 3]
+    assert [row.at for row in Merge.of(backup, later, ()).replayed()] == [2, 3]
