@@ -95,7 +95,7 @@ def _checked_nodes(admin: Admin, replaces: str, callbacks: Callbacks) -> NodeLis
         raise ClusterError(f"{replaces} runs on this machine: run this command on another one")
     refuse_needed_node(nodes.status, replaces)
     try:
-        Bundle(nodes.file)
+        Bundle(nodes.file_config)
     except OSError as error:
         raise ClusterError(f"{error.filename} cannot be read: {error.strerror}") from None
     return nodes

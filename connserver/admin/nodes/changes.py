@@ -148,7 +148,7 @@ class _NodeChange:
         self._groups = len(self._status.groups)
         self._active = {node.name: node for node in self._list.active.nodes}
         """The nodes in the running cluster's settings."""
-        self._written = {node.name: node for node in self._list.file.nodes}
+        self._written = {node.name: node for node in self._list.file_config.nodes}
         """The nodes in this machine's cluster.toml."""
         self._nodes = dict(self._active)
         """The node list after the change."""
@@ -210,7 +210,9 @@ class _NodeChange:
             return
         edit = self._list.plan([*self._nodes.values()], added=self._added, removed=self._removed)
         if self._nodes == self._active:
-            self._say(f"The cluster already has this change, so only {edit.file.file.name} is updated.")
+            self._say(
+                f"The cluster already has this change, so only {edit.file_config.file.name} is updated."
+            )
         else:
             notes = (
                 few_nodes(edit.change.config).note,
@@ -293,7 +295,7 @@ class _NodeChange:
                 f"{self._removed} stays in the cluster: its removal was cancelled, or other settings have "
                 "replaced it. To remove it, run this command again"
             )
-        if any(node.name == self._removed for node in latest.file.nodes):
+        if any(node.name == self._removed for node in latest.file_config.nodes):
             latest.apply(latest.plan(latest.active.nodes, removed=self._removed), self._say)
 
     def _needs_draining(self) -> bool:
@@ -315,7 +317,7 @@ class _NodeChange:
         config = replace(self._list.active, nodes=tuple(self._nodes.values()))
         if config.local.node is None:  # this host's supervisor runs all nodes
             return f"{node.name} starts on this machine."
-        file = self._list.file.file.name
+        file = self._list.file_config.file.name
         secret = config.cluster_secret_file
         return (
             f"Start {node.name} on {node.host}: run `cs-cluster node invite` here, and its command there. Or "
@@ -329,12 +331,13 @@ def _unapplied_note(edit: NodeEdit) -> str | None:
     """Return a warning if cluster.toml differs from the cluster in other settings than the nodes."""
     if not edit.unapplied:
         return None
-    state = FileState(shared_text(edit.file), edit.change.text, edit.change.text)
+    file_name = edit.file_config.file.name
+    state = FileState(shared_text(edit.file_config), edit.change.text, edit.change.text)
     if not edit.has_pending_edits and len(state.missing) == len(edit.unapplied):
-        return state.stale_note(edit.file.file.name)
+        return state.stale_note(file_name)
     return "\n".join(
         [
-            f"{edit.file.file.name} differs from the active settings. This command does not apply the rest:",
+            f"{file_name} differs from the active settings. This command does not apply the rest:",
             *(f"  {difference}" for difference in edit.unapplied),
             "`cs-cluster apply` applies the file's edits, and `cs-cluster config pull` adds what it lacks.",
         ]

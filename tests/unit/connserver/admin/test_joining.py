@@ -15,6 +15,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver.admin.cluster_secret import generate_secret
+from connserver.admin.host.checks.prerequisites import Finding
 from connserver.admin.host.tasks import HostTask
 from connserver.admin.joining.bundle import Bundle
 from connserver.admin.joining.invitations import Invitation, Invitations
@@ -149,7 +150,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, database: Mock) -> 
     monkeypatch.setattr("connserver.admin.client.Admin.send", cluster.send)
     monkeypatch.setattr("connserver.admin.client._Connection", Mock())
     monkeypatch.setattr("connserver.admin.nodes.node_list.follow_change", Mock())
-    monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: ("", ""))
+    monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: Finding())
     monkeypatch.setattr("connserver.admin.host.checks.ports._bind_error", lambda endpoint: None)
     monkeypatch.setattr("connserver.admin.joining.join.POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr("connserver.admin.joining.join.plugin_problem", lambda config: None)

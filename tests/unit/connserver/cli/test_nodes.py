@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin.host.checks.prerequisites import Finding
 from connserver.cli import group, nodes
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import OperationStatus
@@ -131,7 +132,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     monkeypatch.setattr("connserver.admin.client.Admin.send", world.send)
     monkeypatch.setattr("connserver.admin.following.POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr("connserver.admin.nodes.node_list.follow_change", Mock())
-    monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: ("", ""))
+    monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: Finding())
     return world
 
 
