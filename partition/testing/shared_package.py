@@ -44,7 +44,9 @@ class SharedPackage(PluginPackage):
         self._inputs: dict[str, Inputs] = {}
         """In the order in which the modules were completed, so each comes after those that it imports."""
         self._unpatched: dict[str, dict[str, object]] = {}
+        """The globals of each module right after its execution."""
         self._unrestorable: set[str] = set()
+        """The modules with globals that the journal cannot restore."""
 
     def hold(self, name: str) -> ModuleType:
         """Import a module for the test."""
@@ -63,7 +65,8 @@ class SharedPackage(PluginPackage):
             sys.modules[name] = ModuleProxy(name)
             vars(module).update(__name__=name, __loader__=loader, __spec__=spec, __package__=spec.parent)
             with self.executing(module):
-                pass
+                pass  # it has already run, so only record it
+            # Its reads of the environment were missed, so any upper-case string counts as a variable.
             self._inputs[name] += [
                 (partial(os.getenv, key), os.getenv(key)) for key in _literals(Path(path)) if key.isupper()
             ]
@@ -106,29 +109,30 @@ class SharedPackage(PluginPackage):
         """Return the modules that a new import takes over, or None if this import can serve as a whole."""
         if not self.held:
             return []
-        kept = self._before(outdated | (self._unrestorable - self.held))
-        if self._unrestorable - self.held and self.held <= set(kept):
-            return kept
-        return self._before(outdated) if outdated else None
+        # Only another execution cleans unrestorable globals, but that must not cost the test its modules.
+        unclean = self._unrestorable - self.held
+        if unclean:
+            kept = self._completed_before(outdated | unclean)
+            if self.held.issubset(kept):
+                return kept
+        return self._completed_before(outdated) if outdated else None
 
-    def _before(self, stale: set[str]) -> list[str]:
-        names = list(self._inputs)
-        # A `Plugin` cannot be kept, because the other modules would declare their handlers twice.
-        stops = (name for name in names if name in stale or _plugins_in(self.modules.get(name)))
-        return names[: next(map(names.index, stops), None)]
+    def _completed_before(self, stale: set[str]) -> list[str]:
+        """Return the modules that precede the first stale one. Any later one may have imported it."""
+        names = []
+        for name in self._inputs:
+            # A `Plugin` cannot be kept, because the other modules would declare their handlers twice.
+            if name in stale or _plugins_in(self.modules.get(name)):
+                break
+            names.append(name)
+        return names
 
     def take_over(self, previous: SharedPackage, names: list[str]) -> None:
         """Start with these modules of an earlier import."""
         self.held = set(previous.held)
         self.aliases = dict(previous.aliases)
         for name in previous.held.intersection(previous._unpatched).difference(names):
-            for key, value in previous._unpatched[name].items():
-                if not isinstance(value, count) and getattr(previous.modules[name], key, None) is not value:
-                    warnings.warn(
-                        f"the patch of {name}.{key} has no effect, because this world imports that module "
-                        "again for a changed file, variable or library; patch it after creating the world",
-                        stacklevel=1,
-                    )
+            previous._warn_of_lost_patches(name)
         self.journal.switch(not self.held)
         self.journal.own_modules |= previous.journal.own_modules
         for name in names:
@@ -140,8 +144,20 @@ class SharedPackage(PluginPackage):
                 for child, value in list(vars(module).items()):
                     is_submodule = isinstance(value, ModuleType) and value.__name__ == f"{name}.{child}"
                     if is_submodule and value.__name__ not in names:
-                        delattr(module, child)
+                        delattr(module, child)  # or `from . import child` would find the former one
                 self.journal.watch(module)
+
+    def _warn_of_lost_patches(self, name: str) -> None:
+        """Warn of each global that the test has replaced in a module that is about to be executed again."""
+        for key, value in self._unpatched[name].items():
+            if isinstance(value, count):
+                continue  # the journal itself replaces a counter to rewind it
+            if getattr(self.modules[name], key, None) is not value:
+                warnings.warn(
+                    f"the patch of {name}.{key} has no effect, because this world imports that module "
+                    "again for a changed file, variable or library; patch it after creating the world",
+                    stacklevel=1,
+                )
 
 
 def _plugins_in(module: object) -> list[Plugin]:
@@ -150,6 +166,7 @@ def _plugins_in(module: object) -> list[Plugin]:
 
 @contextmanager
 def _environment_reads() -> Iterator[Inputs]:
+    """Collect the environment variables that the block reads, including those that are not set."""
     inputs: Inputs = []
     cls: Any = os._Environ
     outer = cls.__getitem__
@@ -183,12 +200,14 @@ def _readers(module: ModuleType) -> Iterator[Callable[[], object]]:
         elif issubclass(type(value), type | FunctionType | BuiltinFunctionType):
             if "<" in value.__qualname__ and re.search(r"\b(test_|conftest)", str(value.__module__)):
                 yield object  # likewise a test's local function
+            # After `from random import sample`, a patch of `random.sample` needs a new import to apply.
             for name in {str(value.__module__), str(value.__module__).partition(".")[0]}:
                 if type(library := sys.modules.get(name)) is ModuleType:
                     yield partial(vars(library).get, value.__name__)
 
 
 def _literals(file: Path) -> set[str]:
+    """Return the quoted words in a source file, which may name files or variables. "a/b" gives "a"."""
     return set(re.findall(r"""["'](\w[\w.-]*)(?=["'/])""", _source(file)))
 
 
@@ -199,5 +218,6 @@ def _source(file: Path) -> str:
 
 
 def _versions(path: Path) -> dict[Path, tuple[int, int]]:
+    """Return the modification time and size of a file, or of each file in a directory."""
     files = (each for each in (path, *path.rglob("*")) if each.is_file() and each.suffix != ".pyc")
     return {file: (file.stat().st_mtime_ns, file.stat().st_size) for file in files}
