@@ -34,7 +34,11 @@ log = telemetry.get_logger(__name__)
 
 
 class FormerDatabases:
-    """`dsn` reaches the current database. `is_only_source`: no other machine can have what that awaits."""
+    """Offers each former database to the current one, which `dsn` reaches.
+
+    A former database is *settled* once it need not be offered again. With `is_only_source`, no other machine
+    can have the awaited history, so this one ends the wait if it has nothing that fits.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,9 @@ class FormerDatabases:
         self._run_in_thread = run_in_thread
         self._is_only_source = is_only_source
         self._is_awaited = True
-        self._room: float | None = None
+        """Whether the current database still waits for its earlier history; assumed until it answers."""
+        self._allowed_bytes: float | None = None
+        """How much history it accepts. None if it is unreachable, is still being filled, or awaits none."""
 
     async def settle(self) -> None:
         """Return when the current database needs nothing more from this machine."""
@@ -69,11 +75,12 @@ class FormerDatabases:
         await self._wait_until_filled()
         folders = self._unsettled()
         for folder in folders:
-            if self._room is not None:
-                await self._offer(folder, self._room)
+            if self._allowed_bytes is not None:
+                await self._offer(folder, self._allowed_bytes)
                 await self._wait_until_filled()
-        is_exhausted = self._unsettled() == folders
-        if self._is_awaited and self._is_only_source and is_exhausted:
+        # If a folder was settled in this round, another round follows: one that was refused may fit now.
+        has_progressed = self._unsettled() != folders
+        if self._is_awaited and self._is_only_source and not has_progressed:
             await self._run_in_thread(self._give_up)
         if not self._is_awaited:
             for folder in self._unsettled():
@@ -84,13 +91,14 @@ class FormerDatabases:
         return [folder for folder in reversed(set_aside_databases(self._storage)) if not is_settled(folder)]
 
     async def _wait_until_filled(self) -> None:
+        """Wait until the current database says how much history it accepts, or awaits none any more."""
         await self._run_in_thread(self._read_wait)
-        while self._is_awaited and self._room is None:
+        while self._is_awaited and self._allowed_bytes is None:
             await asyncio.sleep(CHECK_INTERVAL_S)
             await self._run_in_thread(self._read_wait)
 
     def _read_wait(self) -> None:
-        self._room = None
+        self._allowed_bytes = None
         try:
             connection = connect(self._dsn, "handover", BOUNDS)
         except DatabaseUnreachable:
@@ -98,9 +106,10 @@ class FormerDatabases:
         with connection, storage_errors(self._dsn):
             self._is_awaited = awaited_history.is_awaited(connection)
             if self._is_awaited:
-                self._room = awaited_history.offered_room(connection)
+                self._allowed_bytes = awaited_history.offered_room(connection)
 
-    async def _offer(self, folder: Path, room: float) -> None:
+    async def _offer(self, folder: Path, allowed_bytes: float) -> None:
+        """Run PostgreSQL on a former database for as long as it takes to copy its history."""
         state = storage_in(folder, self._cluster)
         with StateLock(state) as lock:
             server = EmbeddedPostgres(state, lock=lock, programs_in=self._storage)
@@ -111,16 +120,16 @@ class FormerDatabases:
                 server.launch()
                 while server.poll() is Stage.STARTING:
                     await asyncio.sleep(POLL_INTERVAL_S)
-                await self._run_in_thread(partial(self._copy, folder, server.wait_ready(), room))
+                await self._run_in_thread(partial(self._copy, folder, server.wait_ready(), allowed_bytes))
             finally:
                 server.stop(STOP_TIMEOUT_S)
 
-    def _copy(self, folder: Path, dsn: str, room: float) -> None:
+    def _copy(self, folder: Path, dsn: str, allowed_bytes: float) -> None:
         def report(percent: int) -> None:
             log.info("history.handing_over", percent=percent)
 
         try:
-            is_accepted = hand_over(dsn, self._dsn, room, report)
+            is_accepted = hand_over(dsn, self._dsn, allowed_bytes, report)
         except StorageError as error:
             if not is_source_damaged(dsn, error):
                 raise

@@ -50,22 +50,26 @@ def read_outline(plugin_sets: Iterable[Image], present: KindDetails | None) -> S
         for kind, names in present.sensitive.items():
             outline.hide(kind, names)
     stored = [PluginSet.of(fields) for _, fields in readable(plugin_sets)]
-    is_complete = bool(stored)
+    knows_sensitive_fields = bool(stored)
     for plugin_set in stored:
         declarations = Declarations.unpack(plugin_set.declarations)
         if plugin_set.plugins and not declarations.plugins:
-            is_complete = False
+            # The group ran plugins, but their declarations are damaged, or its release did not store any.
+            knows_sensitive_fields = False
         _add(outline, plugin_set, declarations)
-    if not is_complete and present is None:
+    if not knows_sensitive_fields and present is None:
         raise ClusterError(
             "this backup does not record which fields are sensitive; repeat the command where the game is "
             "running, or start a copy with `cs-cluster up --from`"
         )
+    # A user object from before the game declared its own kind of users can still be stored as USER, so
+    # the same fields are hidden under that name, as in `Masking.of`.
     outline.hide(USER, outline.masking.sensitive.get(outline.user_kind, ()))
     return outline
 
 
 def _add(outline: StoredOutline, plugin_set: PluginSet, declarations: Declarations) -> None:
+    """Add what one group has stored. Kinds that no longer run still contribute their sensitive fields."""
     outline.user_kind = declarations.user_kind or outline.user_kind
     outline.methods.update(name for name, handler in declarations.handlers.items() if handler.is_running)
     for kind, declared in declarations.kinds.items():

@@ -19,6 +19,7 @@ from connserver.util.quantities import counted, data_size
 if TYPE_CHECKING:
     from connserver.admin.backup.extract import ExtractedBackup
     from connserver.admin.backup.verify import BackupContents
+    from connserver.config import ClusterConfig
 
 _ELSEWHERE: Final = re.compile(r"[\w-]{2,}(@|:(?!\d\d))")
 """USER@HOST or REMOTE:PATH, but not a drive letter or a name with a time of day."""
@@ -167,15 +168,25 @@ def _back_up(
 
 
 def _check(context: click.Context, source: str, cluster_id: str, *, as_json: bool) -> None:
-    from connserver.admin.backup.listing import narrow_to
-    from connserver.admin.backup.repository import is_repository, open_repository
-    from connserver.admin.backup.verify_chain import verify_repository
+    """Run `backup check`. An empty `source` means this machine's scheduled backups."""
+    from connserver.admin.backup.repository import is_repository
 
     config = config_for(context, source)
-    cluster = config.cluster.name if config else ""
     if source and not is_repository(source):
-        _verify(Path(source), cluster, as_json=as_json)
-        return
+        _check_file(Path(source), config, as_json=as_json)
+    else:
+        _check_repository(context, source, config, cluster_id, as_json=as_json)
+
+
+def _check_repository(
+    context: click.Context, source: str, config: ClusterConfig | None, cluster_id: str, *, as_json: bool
+) -> None:
+    """List the problems of the scheduled backups in a directory or remote, and exit with 1 if it has any."""
+    from connserver.admin.backup.listing import narrow_to
+    from connserver.admin.backup.repository import open_repository
+    from connserver.admin.backup.verify_chain import verify_repository
+
+    cluster = config.cluster.name if config else ""
     with system.termination_as_interrupt(), TerminalProgress(quiet=as_json) as progress:
         repository = open_repository(source, config)
         progress.show(f"listing {repository.location}")
@@ -194,10 +205,12 @@ def _check(context: click.Context, source: str, cluster_id: str, *, as_json: boo
         context.exit(1)
 
 
-def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
+def _check_file(file: Path, config: ClusterConfig | None, *, as_json: bool) -> None:
+    """Print what a single backup file contains. `verify_backup` raises an error if it is unreadable."""
     from connserver.admin.backup.origin import describe_backup
     from connserver.admin.backup.verify import verify_backup
 
+    cluster = config.cluster.name if config else ""
     with TerminalProgress(quiet=as_json) as progress:
         contents = verify_backup(file, cluster, progress.show)
     if as_json:

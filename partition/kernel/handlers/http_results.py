@@ -34,6 +34,8 @@ def http_result(value: Any) -> Message:
             return cast(Message, outgoing(dict(value)))
         return Envelope(result=outgoing(value))
     except ValueError:
+        # JSON allows values that a message cannot carry, such as a 64-bit integer. `to_message` sends such
+        # a body as bytes, and raises the ValueError again if it is not JSON either.
         return HttpResponse(value).to_message()
 
 
@@ -50,6 +52,8 @@ def without_envelope(then: Method, result: Result) -> tuple[Method, Result]:
         returned: Any = value
         if isinstance(value, Result) and value.ok:
             returned = value.value
+        # Only identity shows that the `then` passes its result on. An equal dict that it has built itself
+        # is a body, even if it has an envelope's keys.
         given: Any = keywords.get("result")
         if given is not None and returned is given.value:
             return Envelope(returned)

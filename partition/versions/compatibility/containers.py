@@ -47,6 +47,7 @@ class ShapeComparer:
         elif forms <= _SEQUENCES:
             yield from self._sequences(old, new, place)
         elif forms == {"reference"}:
+            # The labels are kinds: a stored ID would now stand for an object of another kind.
             if old.labels and new.labels and set(old.labels).isdisjoint(new.labels):
                 yield replace(_retyped(old, new, place), effect=Effect.MISREADS, affects=bool)
         elif not is_wider(old, new):
@@ -102,6 +103,7 @@ class ShapeComparer:
                 yield from _mistaken_class(option, candidate, here)
 
     def _rejected(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        """Report a type that old values do not fit, and the values that a field would coerce instead."""
         retyped = _retyped(old, new, place)
         yield retyped
         if not self._is_kind:
@@ -122,7 +124,8 @@ class ShapeComparer:
             change = f"{place} loses duplicates as a {new}"
             affects = partial(_has_duplicates, new.items[0])
             yield replace(retyped, effect=Effect.MISREADS, change=change, affects=affects)
-        if new.form == "tuple" and (old.form, len(old.items)) != ("tuple", len(new.items)):
+        had_this_length = old.form == "tuple" and len(old.items) == len(new.items)
+        if new.form == "tuple" and not had_this_length:
             yield replace(retyped, change=f"{place} now needs {len(new.items)} items")
         # A NamedTuple is stored by position, so reordering its fields swaps their values.
         moves = [(at, new.labels.index(label)) for at, label in enumerate(old.labels) if label in new.labels]
@@ -142,11 +145,26 @@ class ShapeComparer:
             yield from self.compare(_item_at(old, at), _item_at(new, at), _into(place, at))
 
     def _records(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
+        """Compare two records key by key. A *key* is a name in stored values, and a *member* one in the code.
+
+        `filled` has the old slot of each new member that gets a value from it. The others are `added`.
+        """
         place = replace(place, owner=new.name)
         if place.new:
             place = replace(place, schema=0)  # a nested record has type migrations, which have no number
         filled = {new.slots[name].name: slot for name, slot in old.declared.items() if name in new.slots}
         added = {name: slot for name, slot in new.declared.items() if name not in filled}
+        yield from self._old_keys(old, new, added, place)
+        yield from _newly_required(new, filled, place)
+        yield from self._returning(old, new, place)
+        is_inside_argument = not self._is_kind and bool(place.old)
+        if added and is_inside_argument:
+            yield from self._possible_renames(new, place)
+
+    def _old_keys(
+        self, old: Shape, new: Shape, added: Mapping[str, Slot], place: Place
+    ) -> Iterator[Difference]:
+        """Judge what becomes of each key that the old record reads."""
         removed = old.declared.keys() - new.slots.keys()
         dropped_earlier = {key for key, slot in old.slots.items() if not slot.name}
         # The old version has converted `gold` to `cents` without a way back, and `gold` is declared again.
@@ -168,11 +186,6 @@ class ShapeComparer:
             else:
                 candidates = {name: each for name, each in added.items() if name not in dropped_earlier}
                 yield from self._removed(slot, candidates, here, is_alone=len(removed) == 1)
-        yield from _newly_required(new, filled, place)
-        yield from self._returning(old, new, place)
-        is_inside_argument = not self._is_kind and bool(place.old)
-        if added and is_inside_argument:
-            yield from self._possible_renames(new, place)
 
     def _returning(self, old: Shape, new: Shape, place: Place) -> Iterator[Difference]:
         """Compare each new key with the values that an earlier version may have left under it.
@@ -258,7 +271,11 @@ class ShapeComparer:
     def _removed(
         self, slot: Slot, added: Mapping[str, Slot], place: Place, *, is_alone: bool
     ) -> Iterator[Difference]:
-        """Judge a key that the new version lacks. It may be an undeclared rename to one of the `added`."""
+        """Judge a key that the new version lacks. It may be an undeclared rename to one of the `added`.
+
+        `is_alone`: no other member is removed. The *receivers* are the added members that could hold its
+        value.
+        """
         name = place.member
         if slot.name != name:
             yield _forgotten(slot, place)
@@ -276,6 +293,7 @@ class ShapeComparer:
                 options += f', converted={{"{new_name}": (FUNCTION, FUNCTION_BACK)}}'
             remedy = place.migration(options)
             remedy += f', or dropped=["{name}"] if they are unrelated'
+        # A stored value that equals the default is no loss if each possible new name has that default too.
         keeps_default = all(added[each].default == slot.default for each in receivers or added)
         yield Difference(
             Effect.LOSES if receivers else Effect.HIDES,
@@ -323,6 +341,7 @@ def _may_merge_items(old: Shape, new: Shape) -> bool:
 
 
 def _has_duplicates(item: Shape, items: Any) -> bool:
+    """Whether a stored sequence has items that are equal when they are read as `item`."""
     visible = [
         [each.get(name) for name in item.slots] if isinstance(each, dict) else each
         for each in values_at(items, (EACH,))

@@ -2,6 +2,13 @@
 
 Nothing here is stored. A login carries the time at which its gateway received it, and gateways resend their
 unanswered logins, so the order survives failovers and splits.
+
+A login has three positions:
+
+* Its *index* in this group's line counts from 0.
+* Its *rank* is that index plus 1. The group reports a sample of ranks to the first group.
+* Its *place* is in the line of all groups together, and is what its client sees. The first group answers with
+  the places of the sampled ranks, and those in between are interpolated.
 """
 
 from __future__ import annotations
@@ -45,9 +52,11 @@ class Line:
         self._told: dict[Binding, float] = {}
         """The place that each listening client has; infinity before the first."""
         self._untold: dict[Binding, Waiter] = {}
+        """The listening clients that have not been sent a place yet."""
         self._sampled: list[Waiter] = []
         """The line at the time of the latest `sample`."""
         self._rotation = 0
+        """The index at which the latest round's updates behind the front began."""
 
     def of_user(self, user: int) -> list[Waiter]:
         """Return a user's logins."""
@@ -60,7 +69,8 @@ class Line:
     def join(self, binding: Binding, user: int, arrived: float, *, listens: bool) -> float:
         """Add a login, and return its time of arrival. A user who has been waiting keeps their place."""
         if user in self._absent:
-            arrived = min(arrived, self._absent[user][0])
+            first_arrived, _ = self._absent[user]
+            arrived = min(arrived, first_arrived)
         if user in self._by_user:
             arrived = min(arrived, self._by_user[user][0].arrived)
         waiter = self._by_binding[binding] = Waiter(arrived, binding, user)
@@ -82,7 +92,7 @@ class Line:
             del self._by_user[waiter.user]
         self._told.pop(binding, None)
         self._untold.pop(binding, None)
-        self.forget(waiter.user)
+        self.forget(waiter.user)  # so that `_absent` stays in the order of leaving
         self._absent[waiter.user] = waiter.arrived, now
 
     def forget(self, user: int) -> None:
@@ -91,7 +101,11 @@ class Line:
 
     def expire(self, now: float) -> None:
         """Drop the places of the users who have not returned in time."""
-        while self._absent and abs(now - next(iter(self._absent.values()))[1]) >= LINE_MEMORY_S:
+        while self._absent:
+            _, left = next(iter(self._absent.values()))
+            # Without `abs`, a clock that is set back by an hour would stop all expiry for that hour.
+            if abs(now - left) < LINE_MEMORY_S:
+                return
             self._absent.popitem(last=False)
 
     def sample(self) -> list[tuple[int, float]]:
@@ -101,17 +115,20 @@ class Line:
 
     def updates(self, places: Sequence[int]) -> Iterator[tuple[Binding, int]]:
         """Yield the clients to tell a new place, given the `places` of the latest sample."""
-        ranks = _sampled_ranks(len(self._sampled))[: len(places)]
+        ranks = _sampled_ranks(len(self._sampled))[: len(places)]  # the last places may be unknown
         for index in self._due_indexes(max(ranks, default=0)):
             binding = self._sampled[index].binding
             place = _interpolate(index + 1, ranks, places)
             told = self._told.get(binding)
-            if told is not None and not told <= place <= told * TOLERATED_GROWTH:
+            if told is None:
+                continue  # the client does not listen, or has left since the sample
+            if place < told or place > told * TOLERATED_GROWTH:
                 self._told[binding] = place
                 self._untold.pop(binding, None)
                 yield binding, place
 
     def _due_indexes(self, length: int) -> list[int]:
+        """Advance the rotation, and return the indexes below `length` that this round updates."""
         self._rotation += UPDATES_PER_ROUND
         if self._rotation >= length:
             self._rotation = UPDATES_PER_ROUND
@@ -131,6 +148,7 @@ def _sampled_ranks(length: int) -> list[int]:
 
 
 def _interpolate(rank: int, ranks: Sequence[int], places: Sequence[int]) -> int:
+    """Estimate the place of a rank, given the `places` of the sampled `ranks`."""
     above = bisect_left(ranks, rank)
     if ranks[above] == rank:
         return places[above]
