@@ -206,7 +206,8 @@ class RunContext(Context):
         session = self.caller.session
         if session and session >> 48 != self.transaction.partition:
             return {}  # the session is in another partition
-        return copied(self._environment.people.claims(session))
+        claims: Mapping[str, Any] = copied(self._environment.people.claims(session))
+        return claims
 
     @property
     def address(self) -> str:

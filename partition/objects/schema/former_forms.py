@@ -200,5 +200,6 @@ def enum_of(type_: Type) -> type[Enum] | None:
     if isinstance(type_, Choice):
         return next((type(each) for each in type_.members if isinstance(each, Enum)), None)
     if isinstance(type_, Primitive) and type_.cls and issubclass(type_.cls, Flag):
-        return type_.cls
+        flags: type[Flag] = type_.cls
+        return flags
     return None
