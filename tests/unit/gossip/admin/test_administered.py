@@ -107,8 +107,9 @@ class TestRecovery:
         mesh.archive = group_archive(era=1, view=0, op=2)
         roster = [1, 1, ["n1"]]
         later(mesh, "n2", "recover.begin", group=GROUP, node="n1", archive=True, above=[1, 0], roster=roster)
+        assert [*mesh.hosts["n1"].log.host.replicas[GROUP].placement] == ["n1"]
         mesh.run(3.0)
-        assert mesh.route("n2", GROUP).replicas == ["n1"]
+        assert mesh.route("n2", GROUP).replicas == ["n1", "n2", "n3"], "it then follows the placement"
         assert later(mesh, "n2", "recover.look", group=GROUP, node="n1")["status"] == "normal"
 
     def test_lost_disks_are_recovered_from_the_archive(self, mesh: Mesh) -> None:

@@ -163,5 +163,7 @@ def test_the_loser_of_two_moves_is_told_and_keeps_its_dsn_file(missing, tmp_path
 @pytest.mark.parametrize(("reaches_storage", "groups"), [(None, {0, 1}), (False, {0, 1}), (True, {0})])
 def test_an_idle_group_needs_a_checkpoint_unless_a_node_reaches_the_database(reaches_storage, groups):
     known, checks = two_survivors(storage="down"), {"n2": Mock(reaches_storage=reaches_storage)}
-    cluster = Mock(states=known.states, current=known.current, groups=range(2), checks=checks)
+    cluster = Mock(
+        states=known.states, living=known.living, current=known.current, groups=range(2), checks=checks
+    )
     assert unarchived_groups(cluster) == groups
