@@ -24,16 +24,10 @@ LOGINS: Final = (int(RequestKind.LOGIN), int(RequestKind.RESUME))
 
 
 class Binding:
-    """The state that ties a connection to a worker. `pending`: its unanswered requests, by sequence number.
+    """The state that ties a connection to a worker.
 
-    `group`: the group whose worker gets the requests, or -1. `token`: the session's newest resume token,
-    hashed; empty before login. `last_event`: the number of the last direct event sent to the client.
-    `link_attempt`: the attempt of the worker link on which the worker was told about this connection.
-
-    For inputs: `cycle` forwards the connection's latest input, unless that was sent immediately or a call
-    followed it. `barrier`: the last request that a call converted to an input must not overtake. `bound_at`:
-    when the connection got its session. `receipts`: the methods of the unanswered calls that went to
-    `receipts_group` as inputs. `receipt_at`: when the wait for the next receipt began.
+    `WorkerLink` maintains the fields about requests, `InputRouter` those that keep inputs and calls in order,
+    and `PendingReceipts` those about receipts. Times are those of the event loop.
     """
 
     __slots__ = (
@@ -56,20 +50,39 @@ class Binding:
 
     def __init__(self, number: int) -> None:
         self.number = number
+        """The connection's number, which this gateway never reuses."""
         self.group = -1
+        """The group whose worker gets the requests, or -1 while the connection has no link."""
         self.sequence = 0
+        """The sequence number of the latest request or input. The first is 1."""
         self.pending: dict[int, Pending] = {}
+        """The unanswered requests by sequence number, oldest first."""
         self.token = ""
+        """The session's newest resume token, hashed. It is empty before login."""
         self.address = ""
         self.encoding = 0
+        """The client's `Encoding`, which is set at login."""
         self.last_event = 0
+        """The number of the last direct event that was sent to the client."""
         self.link_attempt = 0
+        """The `WorkerLink.attempt` on which the worker was told about this connection, or 0 for none."""
+        # An input goes straight to its room's group, and may wait here for the room's tick. A call goes
+        # through the session's group. `cycle` keeps a call behind earlier inputs. `barrier` keeps a call that
+        # could travel as an input (see `input_router`) behind earlier calls.
         self.cycle: Cycle | None = None
+        """The timer that forwards the latest input before its tick. If it is set, a call first flushes the
+        waiting inputs. None if that input was sent at once, dropped, or flushed by a call."""
         self.barrier = 0
+        """A sequence number. While a request up to it is unanswered, such as the join of a room, no call is
+        converted to an input."""
         self.bound_at = 0.0
+        """When the connection got its session."""
         self.receipts: list[str] = []
+        """The methods of the calls that were converted to inputs and await a receipt, oldest first."""
         self.receipts_group = -1
+        """The group that owes the `receipts`. It is meaningless while there are none."""
         self.receipt_at = 0.0
+        """When the wait for the next receipt began."""
 
     @property
     def oldest_since(self) -> float:
@@ -82,7 +95,8 @@ class Binding:
         Direct events are numbered per session. `n`: the last one that the client already has of a new
         session.
         """
-        if token.partition(".")[0] != self.token.partition(".")[0]:
+        is_other_session = token.partition(".")[0] != self.token.partition(".")[0]
+        if is_other_session:
             self.last_event = n
         self.token = token
 
@@ -146,7 +160,7 @@ class RequestBatch:
         return [*ranges, (first, count)]
 
     def requests(self, first: int, after: int, grant: int, number: int, acked: int) -> Requests:
-        """One part of the batch as a message of the stream."""
+        """The message for one range of `parts`. `Duplex.send` supplies `number` and `acked`."""
         return Requests(
             grant,
             number,

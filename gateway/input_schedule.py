@@ -63,6 +63,7 @@ class Cycle:
         self.sockets: dict[PolledSocket, None] = {}
         self.groups: set[int] = set()
         self.duration_s = 0.0
+        """The moving average of how long it takes to poll all `sockets`."""
         self.timer: asyncio.Handle | None = None
 
 
@@ -125,7 +126,9 @@ class InputSchedule:
         cycle.groups.clear()
 
     def _arm(self, cycle: Cycle, min_wait_s: float) -> None:
+        """Schedule the next round, at least `min_wait_s` from now, so that it ends just before a tick."""
         lead_s = min(cycle.duration_s + MARGIN_S, cycle.period_s / 2)
+        # `-t % period` is the time from t to the next multiple of the period.
         wait_s = min_wait_s + -(self._clock() + min_wait_s + lead_s) % cycle.period_s
         cycle.timer = self._loop.call_later(wait_s, self._begin_round, cycle)
 

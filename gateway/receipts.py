@@ -40,7 +40,9 @@ class PendingReceipts:
         self._loop = loop
         self._schedule = schedule
         self._waiting: dict[int, tuple[ClientProtocol, Binding]] = {}
+        """By connection number. A client is here exactly while its `Binding.receipts` is not empty."""
         self._holding: list[ClientWriter] = []
+        """The writers with held replies. While there are any, `_release` is scheduled."""
         self._expiry_timer: asyncio.Handle | None = None
 
     def close(self) -> None:
@@ -92,6 +94,8 @@ class PendingReceipts:
             self._reply(client, binding, binding.receipts[0], False)
 
     def _reply(self, client: ClientProtocol, binding: Binding, receipt: str | Message, holds: bool) -> None:
+        """Answer the client's oldest waiting call. `receipt` is the method's name for a success, or else the
+        whole reply. With `holds`, a success may wait for HOLD_S."""
         del binding.receipts[0]
         if not binding.receipts:
             del self._waiting[binding.number]

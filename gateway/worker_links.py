@@ -81,11 +81,14 @@ class WorkerLinks:
         self._identity = f"gateway:{options.name}:{boot:x}"
         self._channels: dict[int, Channel] = {}
         self._unsent_openings: dict[int, bytes] = {}
+        """By group: the encoded `OpenStream` that its channel has not accepted yet."""
         self._last_missing: list[int] = []
         self._expire_at = loop.time()
         self._to_flush: set[int] = set()
         self._later: dict[int, asyncio.TimerHandle] = {}
+        """The timers of `flush_later`, by group."""
         self._is_idle = False
+        """Whether the next tick is as late as the next heartbeat. Sending brings it forward."""
         self._feed = RouteFeed(
             loop,
             self._context,

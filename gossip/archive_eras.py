@@ -54,7 +54,9 @@ class EraUpdates:
 
     def __init__(self) -> None:
         self._raised: dict[int, int] = {}
+        """The era that the archive is known to have reached. All these dictionaries are by group."""
         self._busy: dict[int, int] = {}
+        """The era of each attempt that is in flight."""
         self._failures: dict[int, int] = {}
         self._retry_at: dict[int, float] = {}
         self._check_at: dict[int, float] = {}
@@ -142,6 +144,7 @@ class ArchiveEras:
         self._loop = loop
         self._access = access
         self._takeover: tuple[Any, Future[None]] | None = None
+        """The arguments and the work of the `take_over` whose result has not been returned yet."""
         self._world: Future[ArchivedWorld] | None = None
         self._updates = EraUpdates()
         self._rows: list[GroupPosition] = []
@@ -258,6 +261,9 @@ class ArchiveEras:
         group: int,
         era: int,
     ) -> None:
+        """Run `job` in the thread, and then call `then(group, era, result, error)` on the event loop. The
+        result is None after an error. A read has no era, and passes 0."""
+
         def done(future: Future[ArchivedGroup]) -> None:
             if future.cancelled() or self._closed:
                 return

@@ -48,6 +48,7 @@ class WebFileSync:
         self._due = threading.Event()
         self._is_closed = False
         self._offer = GetState()
+        """The request that has offered the newest version so far, with the node that has it."""
         self._progress = self._problem = ""
 
     def start(self) -> None:

@@ -100,6 +100,8 @@ class RateLimited:
         self._burst = burst
         self._clock = clock
         self._buckets: dict[str, tuple[float, float, int]] = {}
+        """By event: (tokens, time of the last refill, lines suppressed since the last written one). Events
+        beyond MAX_LIMITED_EVENTS share the empty key."""
 
     def info(self, event: str, /, **fields: Any) -> None:
         """Like Logger.info, within the limit."""

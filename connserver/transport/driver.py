@@ -100,7 +100,7 @@ class Port:
     Calls `on_message(frames)` for each message, and `on_chunk(frames)` while a large one is arriving.
     """
 
-    __slots__ = ("_closed", "_descriptor", "_is_paused", "_loop", "_on_message", "_pending", "socket")
+    __slots__ = ("_closed", "_descriptor", "_drain_due", "_is_paused", "_loop", "_on_message", "socket")
 
     def __init__(
         self,
@@ -114,7 +114,8 @@ class Port:
             socket.on_chunk = on_chunk
         self._loop = loop
         self._on_message = on_message
-        self._pending = False
+        self._drain_due = False
+        """Whether `_drain` is scheduled or running."""
         self._closed = self._is_paused = False
         self._descriptor = int(socket.getsockopt(zmq.FD))
         loop.add_reader(self._descriptor, self._drain)
@@ -127,13 +128,14 @@ class Port:
         if self._closed:
             return SendResult.UNREACHABLE
         outcome = sockets.send(self.socket, frames)
-        if not self._pending and self._is_readable():
+        if not self._drain_due and self._is_readable():
             self._drain_soon()
         return outcome
 
     def set_reading(self, reading: bool) -> None:
         """Pause or resume reading. While paused, messages queue in the socket and then at the sender."""
-        if self._closed or self._is_paused is not reading:
+        is_unchanged = self._is_paused is not reading
+        if self._closed or is_unchanged:
             return
         self._is_paused = not reading
         if reading:
@@ -161,12 +163,12 @@ class Port:
         return bool(int(self.socket.get(_EVENTS)) & _POLLIN)
 
     def _drain_soon(self) -> None:
-        if not self._pending and not self._is_paused:
-            self._pending = True
+        if not self._drain_due and not self._is_paused:
+            self._drain_due = True
             self._loop.call_soon(self._drain)
 
     def _drain(self) -> None:
-        self._pending = True  # sends from the callbacks need not schedule another drain
+        self._drain_due = True  # sends from the callbacks need not schedule another drain
         is_drained = False
         deadline = time.monotonic() + MAX_DRAIN_S
         try:
@@ -183,7 +185,7 @@ class Port:
                 if time.monotonic() >= deadline:
                     return
         finally:
-            self._pending = False
+            self._drain_due = False
             if not is_drained:
                 self._drain_soon()
 
@@ -209,7 +211,7 @@ class Flush:
         "_loop",
         "_marked",
         "_marked_since_check",
-        "_window",
+        "_window_start",
     )
 
     def __init__(
@@ -224,11 +226,13 @@ class Flush:
         self._action = action
         self._delay_s = delay_ms / 1000
         self._clock = clock  # uvloop's clock does not advance within a turn, and counts milliseconds
-        self._last_flush = self._window = self._last_mark = self._flush_by = clock()
+        self._last_flush = self._window_start = self._last_mark = self._flush_by = clock()
         self._batching_bursts = batching_bursts
         self._bursts = 0
+        """The bursts of marks since `_window_start`, which decide `_is_batching` for the next window."""
         self._is_batching = False
         self._marked = False
+        """Whether a flush is scheduled."""
         self._marked_since_check = False
 
     def mark(self) -> None:
@@ -258,8 +262,8 @@ class Flush:
     def _run(self) -> None:
         self._marked = False
         self._last_flush = now = self._clock()
-        elapsed = now - self._window
+        elapsed = now - self._window_start
         if elapsed >= WINDOW_DELAYS * self._delay_s:
             self._is_batching = self._bursts * self._delay_s >= self._batching_bursts * elapsed
-            self._bursts, self._window = 0, now
+            self._bursts, self._window_start = 0, now
         self._action()

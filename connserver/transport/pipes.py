@@ -38,12 +38,16 @@ class _Connection(asyncio.Protocol):
         self, on_message: Callable[[_Connection, bytes], None], on_lost: Callable[[_Connection], None]
     ) -> None:
         self.name = b""
+        """The name of the process that has connected. The server sets it from the first message."""
         self.number = 0
         """The order in which the server accepted this connection. Names can arrive in a different order."""
         self._on_message = on_message
         self._on_lost = on_lost
         self._unread = bytearray()
-        self._is_paused = self._awaits_turn = False
+        self._is_paused = False
+        self._awaits_turn = False
+        """True from a pause until `_take_turn` runs after it. Meanwhile new data is only buffered, so that
+        connections resume in the server's order."""
         self._transport: Any = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -85,7 +89,8 @@ class _Connection(asyncio.Protocol):
 
     def set_reading(self, reading: bool, loop: asyncio.AbstractEventLoop) -> None:
         """See PipeServer."""
-        if self._is_paused is not reading:
+        is_unchanged = self._is_paused is not reading
+        if is_unchanged:
             return
         self._is_paused = not reading
         self._awaits_turn = True

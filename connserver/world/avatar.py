@@ -212,6 +212,7 @@ class Avatar(Entity):
         return final if final < present else present
 
     def _departure(self, tiles: TileMap, time: float, to_nearest: bool = False) -> tuple[float, float, float]:
+        """Like `Entity._departure`, but rounded. `to_nearest` is for steering at a free angle."""
         route = read_route(self.route)
         x, y = exact = route.position(time)
         if not tiles.is_free(x, y) and not self.DECLARATION.world.editable:
@@ -228,6 +229,7 @@ class Avatar(Entity):
             corner = route.last_corner(time)
             if (ahead := dist(corner, (x, y)) - dist(corner, exact)) > 0.0:
                 time += ahead / route.speed
+        # Round up to a millisecond. The 0.01 keeps a floating-point error from adding a whole one.
         return ceil(time * 1000.0 - 0.01) / 1000, x, y
 
     def _cs_on_delete(self, ctx: Context, removes: bool = False) -> Any:

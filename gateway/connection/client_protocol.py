@@ -118,13 +118,17 @@ class ClientProtocol(asyncio.Protocol):
         self._cycle: Cycle | None = None
         """The cycle that polls the socket, if any."""
         self._descriptor = -1
+        """The socket's file descriptor. It is valid only while `_cycle` is set."""
         self._reading = True
         self._timer: asyncio.Handle | None = None
+        """The scheduled call of `process`. Until it runs, new messages wait."""
         self._abort_at = inf
+        """When a closing connection stops waiting for its client; inf until `close`."""
         self._deferred_close: CloseConnection | None = None
         """The close that waits for the messages which the client's flow control window holds back."""
         self._eof_received = False
         self._next_check = inf
+        """When `check_deadlines` is due. It ignores earlier calls, which are for replaced deadlines."""
 
     # --- asyncio ----------------------------------------------------------------------------------------
 
@@ -238,6 +242,7 @@ class ClientProtocol(asyncio.Protocol):
             # After a long read, a TLS record may be incomplete without the framer knowing.
             if had_only_inputs and len(data) < WAKE_BYTES and self._framer.pending_since is None:
                 assert self.binding is not None
+                # Start polling only if inputs are frequent. A polled socket follows its latest input's cycle.
                 if self.binding.cycle is not self._cycle and (is_streaming or self._cycle is not None):
                     self._poll_with(self.binding.cycle)
             else:

@@ -116,9 +116,11 @@ class ClientWriter:
         touches only the writer, because the objects of many clients do not all fit into the CPU caches."""
         self.sent_at = now
         self._burst_bytes = 0
+        """The size of the write that blocked the client, which it may leave unread beyond its limit."""
         self._last_number = -1
         """The sequence number of the last message; -1 if messages are not numbered."""
         self._takes_parts = False
+        """Whether the client has asked for long JSON messages in parts of TEXT_PART_BYTES."""
         self.window: Window | None = None
         self.compact: CompactTables | None = None
         """The name tables of a client that reads compact updates."""
@@ -243,6 +245,7 @@ class ClientWriter:
     def _framed(self, payloads: list[bytes]) -> bytes:
         if self.compact is None or self._machine.encoding is _MSGPACK or not self._framer.takes_frames:
             return self._framer.send(payloads)
+        # A JSON client with compact updates gets both encodings. Only JSON begins with an ASCII byte.
         return b"".join([frame(_JSON if payload[0] < 0x80 else _MSGPACK, payload) for payload in payloads])
 
     def _write_now(self, data: bytes) -> None:
@@ -275,6 +278,7 @@ class ClientWriter:
         if self._queue is not None and not self._is_held:
             self.send_broadcast(reply)
             return False
+        # `_write_soon` schedules no flush for a queue that exists and is not held.
         self._queue = self._queue or []
         self._is_held = False
         self.send_broadcast(reply)

@@ -170,6 +170,7 @@ class ConnectionMachine:
         self._has_sent_close = False
         self.is_answering = False
         self._open_since = now
+        """The start of the login timeout, or of an HTTP connection's idle time."""
         self._pinged_at = -inf
         self._final_close: CloseConnection | None = None
         self._out = EffectQueue()
@@ -180,11 +181,15 @@ class ConnectionMachine:
         self.reads_names_only = False
         self.uses_padding = False
         self._refusal: ClientError | CloseConnection | None = None
+        """Why the connection was not admitted, or None if it was."""
         self._may_resume = False
+        """Whether `hello` and `session.resume` are accepted despite `_refusal`."""
         self._refused_logins = 0
         self._greeting = NO_GREETING
         self._has_login_waited = False
+        """Whether the pending login has been queued for CLOSE_GRACE_S; see `_gives_up_login`."""
         self._is_in_line = False
+        """Whether the client was told that its login waits in line."""
         self._login_served_at = -inf
 
     @property
@@ -414,6 +419,7 @@ class ConnectionMachine:
         return self._before_login(message, context)
 
     def _handle_event(self, received: Send | Refuse | Close | HalfClosed | RequestReceived) -> int:
+        """Handle an event in the backlog. Returns the number of requests that it has put in flight."""
         match received:
             case RequestReceived():
                 self.allowance.messages -= 1
@@ -455,7 +461,7 @@ class ConnectionMachine:
 
     def _refuse(self, head: Message, error: ClientError, through_worker: bool) -> int:
         """Answer a message of which only the `head` could be read; through the worker if possible, so that
-        replies stay in order."""
+        replies stay in order. Returns the number of requests that it has put in flight."""
         body = replies.error_reply(head, error)
         if through_worker and self.state in (ConnectionState.LOGGING_IN, ConnectionState.BOUND):
             self._out.requests().append((_REJECTED, pack(body)))
@@ -465,6 +471,7 @@ class ConnectionMachine:
         return 0
 
     def _before_login(self, message: Message, context: GatewayContext) -> int:
+        """Answer or forward a decoded message. Returns the number of requests that it has put in flight."""
         assert self.encoding is not None
         if self._may_resume and message["msg"] not in ("hello", "session.resume"):
             self._close_refused(message)

@@ -172,6 +172,7 @@ class WebSocket:
         self._opcode = Opcode.CONT  # of the fragmented message that is being received
         self._parts = bytearray()
         self._failed = False
+        """Whether this class has closed the connection, rather than the library or the client."""
         self._close_reply = b""
 
     @property
@@ -387,8 +388,10 @@ class WebSocket:
             events.append(Frames(encoding, [payload]))
 
 
+# The headers of short frames, by the size of the payload. 0x80 is the FIN bit.
 _TEXT: Final = tuple(bytes((0x80 | Opcode.TEXT, size)) for size in range(126))
 _BINARY: Final = tuple(bytes((0x80 | Opcode.BINARY, size)) for size in range(126))
+# The first byte of an unfragmented frame.
 _TEXT_FRAME = _TEXT[0][0]
 _BINARY_FRAME = _BINARY[0][0]
 _MASKED: Final = 0x80

@@ -20,6 +20,7 @@ from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Prepare, PrepareOk, ReplicaMessage
 
 Slot = tuple[str, type]
+"""A bundle's sender, and the type of its first message: Prepare or PrepareOk."""
 NoteAlive = Callable[[str, ReplicaMessage, float, float], None]
 """(sender, message, time received, time acknowledged)"""
 
@@ -51,6 +52,7 @@ class IdleBundles:
         self._note_alive = note_alive
         self._bundles: dict[Slot, IdleBundle] = {}
         self._slots: dict[GroupId, list[Slot]] = {}
+        """By group: the keys of the `_bundles` that mention it."""
 
     def match(self, sender: str, messages: tuple[ReplicaMessage, ...], now: float) -> IdleBundle | None:
         """The idle bundle that equals these messages, with its time updated; None if there is none."""
@@ -85,15 +87,15 @@ class IdleBundles:
 
         `eventful`: the turn has something to write, or effects for the shell.
         """
-        begun, self._in_heartbeat = self._in_heartbeat, False
+        is_heartbeat_turn, self._in_heartbeat = self._in_heartbeat, False
         unchanged, self._unchanged = self._unchanged, []
-        if eventful or not (begun or unchanged):
+        if eventful or not (is_heartbeat_turn or unchanged):
             return
-        if published and not begun and tuple(published) != self.heartbeats:
+        if published and not is_heartbeat_turn and tuple(published) != self.heartbeats:
             return
         if any(type(message) is not PrepareOk for messages in sent.values() for message in messages):
             return
-        if begun:
+        if is_heartbeat_turn:
             if any(type(message) is not Prepare or message.entries for message in published):
                 return
             self.heartbeats = tuple(published)

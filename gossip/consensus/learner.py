@@ -49,17 +49,22 @@ class Learner(Recovery):
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
         self.target_nodes: ReplicaNodes | None = None
+        """The nodes that should hold the group, or None until `set_target` is called."""
         self.learners: dict[str, PeerReplica] = {}  # those that copy this primary's log
         self.pending_config: tuple[ConfigId, ReplicaNodes] | None = None  # entered once its log is copied
         self.behind_since = now  # since when it has lacked the current configuration's log
         self.copied: Transfer | None = None
+        """The part of another replica's log that has arrived so far. `enter` installs it."""
         self.copied_at = float("-inf")
         self.next_request_at = now
-        self.log_requests = self.rounds = 0
+        self.log_requests = 0  # selects the node that `tick_learner` asks next
+        self.rounds = 0  # the Recover rounds so far; see BROADCAST_EVERY
         self.asked_at: dict[str, float] = {}
         self.is_leaving = False  # it has stopped acknowledging, and is asking whether it may drop its log
         self.left_write = 0
+        """The write of the Left record, after which the host drops this replica; 0 if there is none."""
         self.is_released = False
+        """Whether this replica has given up its log, and only waits to be dropped."""
 
     @property
     def position(self) -> ConfigId:
@@ -258,8 +263,10 @@ class Learner(Recovery):
 
     def _on_later_config(self, sender: str, message: ReplicaMessage) -> None:
         later = self.pending_config
-        is_same = later and later[0] == (self.era, config_number(message.view)) and message.era == self.era
-        if later and is_same and type(message) is Entries:
+        is_of_pending_config = (
+            later and later[0] == (self.era, config_number(message.view)) and message.era == self.era
+        )
+        if later and is_of_pending_config and type(message) is Entries:
             self._on_copied(sender, message, later[1])
         else:
             self._ask_if_idle(sender)

@@ -43,11 +43,15 @@ class Recovery(ViewChange):
         super().__init__(group, host, durable, now)
         self.last_round_at = float("-inf")
         self.nonce = 0
+        """Identifies the current Recover round, to which `answers` and `offer` belong."""
         self.answers: dict[str, RecoverResponse] = {}
         self.offer: Form | None = None
+        """The bootstrap record from the coordinator `offered_by`. It is written once enough peers answer."""
         self.offered_by = ""
         self.formed: set[str] = set()
+        """On the coordinator: the peers that have stored the bootstrap record."""
         self.open_write = 0
+        """The pending write of the Opened record; 0 if there is none."""
 
     # --- asking ---
 

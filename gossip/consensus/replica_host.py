@@ -92,11 +92,13 @@ class ReplicaHost:
         self._last_beat = self._next_beat = self._woken_at = self.quiescent_until = now
         self.quiescent = False
         self._used_at: deque[float] = deque(maxlen=timing.wake_submits)
+        """The times of the latest turns with new entries; see `ReplicaTiming.wake_submits`."""
         self._grants = 0
         self._partial_message_at: dict[str, float] = {}
 
         self.payload_bytes = 0
         self._marked: dict[GroupId, None] = {}
+        """The groups to flush at the end of the turn, as an ordered set."""
         self._touched: set[GroupId] = set()
         self._pending_acks: dict[str, IdleBundle] = {}  # by sender; sent with the next heartbeat
         self._acknowledged: list[IdleBundle] = []  # in this turn
@@ -107,9 +109,12 @@ class ReplicaHost:
         self._peers = PeerGenerations(restored.peer_generations)
         self.generation = restored.generation + 1 if restored.generation else 0
         self._known = restored.generation > 0
+        """Whether `generation` is valid. With a new or damaged disk, it must be derived from the peers."""
         self._raising = 0
+        """The pending write that raises this node's generation to `_raised`; 0 if there is none."""
         self._raised = 0
         self._starting = self.outgoing.write(NodeGeneration(self.generation)) if self.generation else 0
+        """The pending write of this start's generation, or 0. Until it is durable, messages are dropped."""
         self._released = Released()
         for group, durable in restored.groups.items():
             if Released.holds_nothing(node, durable):
@@ -366,6 +371,7 @@ class ReplicaHost:
         if now >= self.heartbeat_from:
             self._advance_time(now, ANSWERING_INTERVALS)
         elif answered != self._beats.number and self._idle.heartbeats and self._may_answer_later(peer):
+            # If both nodes sent at nearly the same time, the one with the greater name answers from now on.
             is_tie = now - self._last_beat < self._period / 4
             if is_tie and peer < self.node and self.due == self._next_beat:
                 self.due = self._next_beat = self._last_beat + ANSWERING_INTERVALS * self._period

@@ -37,9 +37,12 @@ class ReplicaLog:
         self.ends_with_reconfig = False
         """Whether the last entry is a reconfiguration entry."""
         self._entries: list[Entry] = []
+        # A *run* is the consecutive entries of one view. These parallel lists have the first op and the view
+        # of each. After `truncate`, the first run can begin at or below the base.
         self._run_ops: list[int] = []
         self._run_views: list[int] = []
         self._checked: tuple[int, ...] = ()
+        """A summary of the state that `check_invariants` has last checked."""
 
     @property
     def head(self) -> int:

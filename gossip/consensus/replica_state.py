@@ -191,13 +191,18 @@ class PeerReplica:
     def __init__(self, name: str, now: float) -> None:
         self.name = name
         self.match = -1
+        """The op up to which it has acknowledged the log in this view; -1 until it does."""
         self.ready = False
+        """Whether its worker could take over, according to `last_ok`."""
         self.last_ok: PrepareOk | None = None
         self.contact_at = now
+        # For rate limits: when it was last sent Fetch or GetView, and when it was last told that it is
+        # behind.
         self.asked_at = self.higher_at = float("-inf")
         self.is_asked = False
         """Whether the last Fetch sent to it is unanswered."""
         self.vote_view = -1
+        """The view that it has voted to leave. The vote counts until `vote_until`."""
         self.vote_until = float("-inf")
 
 
@@ -226,25 +231,29 @@ class ReplicaState:
         self.commit = self.log.base
         self.archived_op = self.log.base
         self.inherited = self.log.head
+        """At least the head with which the view began. No grant is given before that has committed."""
         self.durable_head = self.log.head  # of log_view; -1 while an install is being written
         self.writing: deque[tuple[int, int, int]] = deque()  # (write number, head, total bytes)
         self.writing_since = now
         self.appended_bytes = self.written_bytes = 0
         self.view_write = 0  # the pending write that makes `view` durable; 0 if none
-        self.install_write = 0
+        self.install_write = 0  # the pending write of an Install record; 0 if none
         self.form_write = 0  # the pending bootstrap record; no message mentions its era meanwhile
 
         # Rule 2: a primary that restarts leaves its view. It may have published entries that its disk
         # never had, and would use their ops again.
         self.resigned = self.is_primary
         self.silent = False
+        """Whether this primary has stopped its heartbeats, because no backup answers (rule 7)."""
         self.sent_op = self.log.head
         self.primary_seen_at = now
         self.primary_is_quiescent = False  # its next heartbeat may come late
         self.barrier = 0
+        """The number of the latest barrier. It has yet to be published while it exceeds `barrier_sent`."""
         self.barrier_sent = 0
         self.barriers: deque[tuple[int, int]] = deque()  # (number, the worker's token)
         self.barrier_seen: Barrier = NO_BARRIER
+        """On a backup: the primary's latest barrier, which PrepareOk echoes."""
         self.heartbeat_due = False
         self.ack_due = False
         self.disk_full = False
@@ -253,6 +262,7 @@ class ReplicaState:
         self.worker_op: int | None = None  # the worker has, or was delivered, entries up to here
         self.worker_state_op = 0  # its state includes this op, and worker_op if that is higher
         self.alerted = ""
+        """The text of the current alert. It is empty if there is none."""
         self.alert_needs_recovery = False  # meaningful only while `alerted` is set
         self.grant: Grant = NO_GRANT
 

@@ -67,9 +67,11 @@ class WorkerSide(ReplicaState):
         super().__init__(group, host, durable, now)
         self.handoff: Handoff | None = None
         self.handoff_due = now
+        """The earliest time for a handoff that a missing worker or a full disk causes; see `back_off`."""
         self.handoffs_in_a_row = 0
         self.attached_at = now
         self.barrier_passed = 0
+        """The highest acknowledged barrier. The worker learns of it only once earlier leases have expired."""
 
     def send_to_worker(self, message: Any) -> None:
         """Add a message for the worker to this turn's effects."""

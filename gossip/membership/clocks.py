@@ -8,6 +8,9 @@ latency into a drift.
 Games measure cooldowns with `ctx.now`, so Unix time is slewed. It is set at once only if no player would
 notice, or if slewing would leave the calendar wrong for many hours. World time is never set back. Nothing is
 stored here: after a restart, the workers report the world time that their groups had reached.
+
+`ClockReading` defines the times. Its `world` is 0 until a game with worlds has reported one, and its `epoch`
+counts how often Unix time was set.
 """
 
 from __future__ import annotations
@@ -30,6 +33,9 @@ MAX_SLEWED_S: Final = 600.0
 
 STEP_AFTER_S: Final = 15.0
 """How long an error must last before Unix time is set, because the timers that this fires stay fired."""
+
+GUESSED_EPOCH: Final = 0
+"""The epoch of a clock that has started before a majority of the system clocks agreed."""
 
 SILENCE_S: Final = 1.0
 """A peer's clocks count for this long after its last heartbeat, and longer if heartbeats are paced."""
@@ -61,9 +67,12 @@ class Clocks:
         self._monotonic = monotonic
         self._system = system
         self._reading: ClockReading | None = None
+        """The cluster's clock at its last update, or None until this node has started or received it."""
         self._peers: dict[str, _PeerClock] = {}
         self._samples: deque[ClockReading] = deque(maxlen=SAMPLES)
+        """The latest readings from the reference, converted to this machine's clocks."""
         self._wrong_since = inf
+        """Since when this node, as the reference, finds Unix time off by over MAX_SKEW_S. Otherwise inf."""
 
     def read(self) -> ClockReading | None:
         """Return the cluster's clock, or None if it has not started."""
@@ -78,7 +87,8 @@ class Clocks:
             times = self._system_times(now)
             # If two nodes disagree, the earlier time is the safer guess: it makes nothing expire.
             goal = self._nearest_median(times, -inf)
-            self._reading = ClockReading(now, goal, goal, goal, epoch=int(self._is_agreed(times, goal)))
+            epoch = GUESSED_EPOCH + 1 if self._is_agreed(times, goal) else GUESSED_EPOCH
+            self._reading = ClockReading(monotonic=now, system=goal, goal=goal, unix=goal, epoch=epoch)
         return self._reading.at(now)
 
     def advance_world(self, reading: ClockReading) -> None:
@@ -97,23 +107,32 @@ class Clocks:
         if reading is None:
             return
         own = self._reading
+        # A peer other than the reference counts only if its clock has jumped ahead of this node's.
         if own is not None and peer != self._reference and not _is_newer(reading, own, now):
             return
-        reading = reading.received(now, self._system(), SYNCHRONIZED_S)
-        if own is None or _is_newer(reading, own, now):
-            own = own.at(now) if own is not None else reading
-            newer = max(reading, own, key=lambda each: (each.epoch, each.unix))
-            self._reading = replace(newer, world=max(reading.world, own.world))
+        received = reading.received(now, self._system(), SYNCHRONIZED_S)
+        if own is None:
+            self._reading = received
             self._samples.clear()
-        elif reading.epoch == own.epoch:
-            self._follow(own.at(now), reading)
+        elif _is_newer(received, own, now):
+            self._jump(own.at(now), received)
+        elif received.epoch == own.epoch:  # otherwise the peer has not heard of the last step yet
+            self._follow(own.at(now), received)
+
+    def _jump(self, own: ClockReading, reading: ClockReading) -> None:
+        """Take the newer Unix time and the later world time, which can come from different readings."""
+        newer = max(reading, own, key=lambda each: (each.epoch, each.unix))
+        self._reading = replace(newer, world=max(reading.world, own.world))
+        self._samples.clear()
 
     def _follow(self, own: ClockReading, reading: ClockReading) -> None:
+        """Approach the reference's clock: forward at once, and backward at MAX_RETREAT_RATE."""
         now = own.monotonic
         # After this process was blocked, a burst of stale heartbeats arrives with no time between them.
         since = self._samples[-1].monotonic if self._samples else now
         retreat_s = MAX_RETREAT_RATE * min(now - since, SILENCE_S)
         self._samples.append(reading)
+        # The sample that is furthest ahead was delayed least. Without a world time, Unix time shows that.
         best = max((sample.at(now) for sample in self._samples), key=lambda each: each.world or each.unix)
         unix = max(best.unix, own.unix - retreat_s)
         world = max(best.world, own.world - retreat_s) if best.world else own.world
@@ -140,7 +159,7 @@ class Clocks:
         is_agreed = self._is_agreed(times, goal)
         self._wrong_since = min(self._wrong_since, now) if error_s > MAX_SKEW_S else inf
         is_due = now - self._wrong_since >= STEP_AFTER_S
-        replaces_first_guess = is_agreed and not own.epoch
+        replaces_first_guess = is_agreed and own.epoch == GUESSED_EPOCH
         if replaces_first_guess or (is_due and not has_players()):
             world = max(own.world, goal) if own.world else 0.0  # it stays 0 in a game without worlds
             own = replace(own, unix=goal, world=world, epoch=own.epoch + 1)
@@ -150,6 +169,7 @@ class Clocks:
         self._reading = replace(own, goal=goal)
 
     def _system_times(self, now: float) -> dict[str, float]:
+        """Return the current system time of this node and of each recently heard peer, by name."""
         heard = {
             name: time + now - at for name, (at, time, _) in self._peers.items() if now - at < self._silence_s
         }

@@ -118,7 +118,9 @@ class PeerRecords:
             if version.node not in self._peers or (known and _order(version) <= _order(known)):
                 continue
             asked_at, asked = self._asked.get(version.node, (float("-inf"), set()))
-            if now - asked_at >= GOSSIP_RETRY_MS / 1000 * (1 + (sender in asked)):
+            # A sender that has not answered waits twice as long, so that another one is asked first.
+            intervals = 2 if sender in asked else 1
+            if now - asked_at >= GOSSIP_RETRY_MS / 1000 * intervals:
                 self._asked[version.node] = now, {sender} if sender in asked else asked | {sender}
                 outdated.append(version.node)
         return outdated
@@ -184,7 +186,9 @@ def record_fault(record: NodeRecord, peers: frozenset[str]) -> str:
         return f"a partition group outside 0..{MAX_GROUPS - 1}"
     try:
         layouts = (firsts for row in record.workers for firsts in (row.groups, row.reserved))
-        [Groups(tuple(known)) for known in (record.planned, *layouts) if known]
+        for layout in (record.planned, *layouts):
+            if layout:
+                Groups(tuple(layout))  # raises ValueError if it is invalid
     except ValueError as error:
         return str(error)
     if len(set(workers)) != len(workers):

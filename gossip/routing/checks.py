@@ -49,6 +49,7 @@ class _CpuSample(Struct, frozen=True):
     at: float
     idle_s: float
     waits: dict[int, tuple[float, bool]]
+    """By pid: the total seconds that a worker has waited for a CPU, and whether it is suspended."""
 
 
 class Checks:
@@ -82,6 +83,7 @@ class Checks:
         return True
 
     def _check_storage(self, cluster: ClusterState) -> bool | None:
+        """Whether this node reaches the archive. None if no test is needed, or the first is pending."""
         workers = (row for record in cluster.alive.values() for row in record.workers)
         is_down = any(row.storage == "down" and row.state == SERVING for row in workers)
         # An archiver that gets no answer lags for ten seconds before it gives up.
@@ -120,9 +122,12 @@ class Checks:
         if worker is None or worker.state == "gone" or not worker.endpoint.startswith("tcp://"):
             return False
         problem = self._probes.port(worker.endpoint)
+        # None means that the probe has no result yet, so the previous one stands.
         return (group, node) in self.results.blocked if problem is None else bool(problem)
 
     def _check_cpu(self, cluster: ClusterState, now: float, offers_cpu: bool) -> CpuStateName:
+        """Update `starved`, and return this node's CPU state. It is empty unless the node is starved, or
+        `offers_cpu` while a worker in the cluster is."""
         is_needed = cluster.has_starved_worker
         groups = {
             row.pid: row.group

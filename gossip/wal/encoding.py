@@ -53,6 +53,8 @@ FORMAT = max(LOG_FORMATS.values())
 READABLE = range(2, FORMAT + 1)
 """Format 2 has no `Copied` records, and format 3 no `Entered`, `Left` or reconfiguration entries."""
 MAGIC = b"CSWAL\x00\x00"
+_FORMAT_OFFSET = len(MAGIC)
+"""The byte after MAGIC is the segment's format."""
 _SEGMENT = Struct("<8sQI")  # magic, segment number, crc of both
 _HEADER = Struct("<IIIQBI")  # body length, body crc, group, sequence, kind, crc of all before
 _ENTRY = Struct("<QQI")  # op, view, crc
@@ -101,9 +103,9 @@ def segment_header(number: int, written_by: int = FORMAT) -> bytes:
 def other_format(data: bytes) -> int:
     """The format of an undamaged segment that cannot be read; 0 if it can, or is damaged."""
     head = data[:SEGMENT_HEADER_BYTES]
-    if len(head) < SEGMENT_HEADER_BYTES or not head.startswith(MAGIC) or head[7] in READABLE:
+    if len(head) < SEGMENT_HEADER_BYTES or not head.startswith(MAGIC) or head[_FORMAT_OFFSET] in READABLE:
         return 0
-    return head[7] if crc32(head[:-4]).to_bytes(4, "little") == head[-4:] else 0
+    return head[_FORMAT_OFFSET] if crc32(head[:-4]).to_bytes(4, "little") == head[-4:] else 0
 
 
 def encode_record(record: Record, sequence: int) -> bytes:
@@ -202,6 +204,7 @@ class Restored:
     last_format: int
     last_has_checkpoint: bool
     highest: dict[int, dict[GroupId, int]]
+    """By segment: the highest op of each group that has entries in it."""
     damage: tuple[str, ...]
 
 
@@ -231,7 +234,7 @@ def restore(segments: Iterable[tuple[int, bytes]]) -> Restored:
             all_lost = True
         contents = read_segment(data, number, sequence, last)
         if last:
-            written_by = data[7] if contents.good_bytes else 0
+            written_by = data[_FORMAT_OFFSET] if contents.good_bytes else 0
             has_checkpoint = _begins_with(contents.records, checkpoint(state.node))
         for record in contents.records:
             state.apply(record)
@@ -243,6 +246,7 @@ def restore(segments: Iterable[tuple[int, bytes]]) -> Restored:
         if contents.broken_at >= 0:
             damage.append(f"segment {number}: damaged header at byte {contents.broken_at}")
             all_lost = True
+            # The later segments are not replayed, but `next_segment` must be above them all.
             number = max([number, *(each for each, _ in chain([upcoming or (0, b"")], remaining))])
             break
     node = state.finish()

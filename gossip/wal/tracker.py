@@ -38,9 +38,11 @@ class Tracker:
         self._replay = Replay()
         self._replay.node = node
         self._highest = highest
+        """By segment: the highest op of each group that may still need entries from it."""
         self._segment = max(highest, default=0)
         self._copying = 0  # the segment whose entries are being copied; 0: none
         self._next_copy: dict[GroupId, int] = {}
+        """By group: the op at which `next_copies` continues."""
 
     def begin(self, segment: int, segment_bytes: int, room: int) -> list[Record]:
         """Start a segment and return its checkpoint records. `room` is the free disk space in bytes."""

@@ -68,8 +68,12 @@ class WalThread:
         self._clock = clock
         self._waited = waited
         self._queue: SimpleQueue[Write | None] = SimpleQueue()
+        """The writes for the thread. None tells it to close the log."""
+        # The loop increments the first count, and the thread the second. While they are equal, the thread has
+        # no queued write, so one in the loop cannot overtake it.
         self._submitted = self._finished = 0
         self._inline_from = float("-inf")
+        """Until this time all writes go to the thread, because one was slow."""
         self._last_sequence, self._quiet_since = 0, clock()
         self._clean = False
         self._space_checked_at = float("-inf")

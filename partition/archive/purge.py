@@ -99,6 +99,7 @@ UPDATE history SET user_oid = 0, user_name = %s WHERE (oid, op, number) IN (
 """
 
 Position = tuple[int, int]
+"""The `op` and `number` of a history row, which order the changes of an object."""
 OnResult = Callable[[Sequence[ErasedUser], Collection[int], str], None]
 """Receives the users, the `record` of each that is purged, and why the others are not."""
 ActiveUsers = Callable[[BoundedConnection], set[int]]

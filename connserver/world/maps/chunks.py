@@ -64,7 +64,9 @@ class ChunkTiles(Struct, frozen=True, eq=False):
     flags: bytes
     spawns: Sequence[Spawn] = ()
     outside: bytes = b""
+    """See `Ground.outside`."""
     is_extended: bool = False
+    """Whether this is a result of `extended`."""
 
     @classmethod
     def of_ground(cls, ground: Ground, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
@@ -83,6 +85,7 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         def merge(*old_and_new: Sequence[int]) -> Sequence[int]:
             return compact([old_and_new[is_new][index] for index, is_new in enumerate(self.outside)])
 
+        # A spawn is (kind, x, y, fields). The bit operations give the index of its tile in the chunk.
         added = [at for at in new.spawns if self.outside[(int(at[2]) & 31) << 5 | int(at[1]) & 31]]
         layers = tuple(map(merge, self.layers, new.layers))
         flags = bytes(merge(self.flags, new.flags))
@@ -130,6 +133,7 @@ class ChunkTiles(Struct, frozen=True, eq=False):
             new |= rule(number, ids[number])
         if old == self.flags[index]:
             return new
+        # The IDs do not explain this tile's flags, so apply `changed_flags` to a chunk of one tile.
         before = [[layer[index]] for layer in self.layers]
         return changed_flags(self.flags[index : index + 1], before, [[tile] for tile in ids], rule)[0]
 

@@ -67,6 +67,7 @@ def _limits(floors: Floors, start: Waypoint, goal: Waypoint, radius: int) -> Ite
             yield far, band
             return
         if band is _ALL_LEVELS:
+            # Too many nodes: first leave out the levels far from both ends, then shrink the window.
             lower, upper = sorted((floors.level[start[2]], floors.level[goal[2]]))
             band = max(lower - 2 * MIN_HEADROOM, 1), upper + 2 * MIN_HEADROOM
         else:
@@ -99,9 +100,11 @@ def _search(floors: Floors, start: int, goal: int, window: Window, band: Band) -
     left, top = max(window[0], 0), max(window[1], 0)
     rows, columns = slice(top, window[3] + 1), slice(left, window[2] + 1)
     is_free = ~floors.solid_in(rows, columns) & _nodes_within(floors, window, band)
+    # The arrays are indexed by floor, row and column. Floors above the highest free node are cut off.
     count = int(np.flatnonzero(is_free.any(axis=(1, 2)))[-1]) + 1
     is_free = is_free[:count]
     links = floors.links[:, :count, rows, columns]
+    # By side and node: how many floors a step goes up. Without a link it is `count`, which matches no edge.
     climbs = np.where(links, links - np.arange(1, count + 1, dtype=np.int8)[:, None, None], count)
     graph = CustomGraph(is_free.shape)
     graph.set_heuristic(cardinal=1)
@@ -126,15 +129,18 @@ def free_points(
     floors: Floors, x: float, y: float, level: float | None, max_distance: float
 ) -> Iterator[Waypoint]:
     """Yield a point well inside each free node that a level refers to, from the nearest on."""
+    # A small window comes first, because it is cheaper. The second pass skips distances up to `searched`.
     searched = -1.0
     for reach in sorted({min(_FIRST_RADIUS, max_distance), max_distance}):
         left, top = max(floor(x - reach), 0), max(floor(y - reach), 0)
         window = slice(top, max(floor(y + reach) + 1, 0)), slice(left, max(floor(x + reach) + 1, 0))
         levels = floors.levels[:, *window].astype(np.int32)
+        # For each tile, the floor that is nearest to the level.
         numbers = np.where(levels, abs(levels - (level or 0)), np.inf).argmin(axis=0)
         rows, columns = np.nonzero(~np.take_along_axis(floors.solid_in(*window), numbers[None], 0)[0])
         grounds = levels[numbers[rows, columns], rows, columns]
         rows, columns = rows + top, columns + left
+        # Along each axis, the distance to the middle half of the tile, where `clamp_into` puts the point.
         gaps = (np.maximum(abs(tiles + 0.5 - at) - 0.25, 0) for tiles, at in ((columns, x), (rows, y)))
         distances = np.hypot(*gaps)
         order = np.flatnonzero((searched < distances) & (distances <= reach))

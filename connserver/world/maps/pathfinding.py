@@ -25,7 +25,7 @@ REUSED_TILES: Final = 32
 """Windows up to this size share one `_Search`, because creating it takes longer than a short search."""
 
 Window: TypeAlias = tuple[int, int, int, int]
-"""The first and last column and row."""
+"""Left, top, right and bottom, in tiles and inclusive. It can reach beyond the map."""
 
 P = TypeVar("P", bound=tuple[Any, ...])
 
@@ -60,7 +60,7 @@ class Pathfinder:
         self._blocked = np.frombuffer(grid.cells, np.bool_).reshape(grid.height, grid.width)
 
     def find(self, x0: float, y0: float, x1: float, y1: float, max_distance: float) -> list[float] | None:
-        """Return a flat route in hundredths of tiles, or None if there is none within `max_distance`."""
+        """Return a flat route, rounded to 1/100 tile, or None if there is none within `max_distance`."""
         check_search_distance(max_distance)
         grid = self._grid
         distance = hypot(x1 - x0, y1 - y0) if grid.is_free(x0, y0) and grid.is_free(x1, y1) else inf
@@ -126,7 +126,7 @@ def pull_tight(points: list[P], obstacle: Callable[..., object]) -> list[P]:
         origin = route[-1]
         # Look ahead in growing strides, and bisect after the first obstacle.
         reached = reached + 1
-        hidden = last + 1
+        hidden = last + 1  # the first point that is known to be behind an obstacle; none so far
         stride = 4
         while reached + 1 < hidden:
             ahead = min(reached + stride, last) if hidden > last else (reached + hidden) // 2

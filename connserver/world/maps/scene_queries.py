@@ -13,23 +13,37 @@ from connserver.world.maps.scene import HEIGHT_STEPS, Scene, ScenePoint
 if TYPE_CHECKING:
     from connserver.world.maps.tile_map import TileMap
 
-_SHARED: Final = (
+_COPIED_ATTRIBUTES: Final = (
     "contents", "layers", "tile_size", "origin", "objects", "properties", "area_keys", "area_index", "_chunk",
     "_description",
 )  # fmt: skip
-"""Not the grids, so that a query that is missing here fails instead of mixing units."""
+"""The attributes from `TileMap.__init__` that need no scaling, and that the inherited methods read.
+
+`_solid`, `_opaque` and `_pathfinder` are left out, so that a query without an override in `SceneQueries`
+raises AttributeError instead of taking units for tiles.
+"""
+
+_NO_GROUND: Final = 0
+"""The height of a tile without ground, such as water."""
 
 
 class SceneQueries:
-    """Scales the queries of a map that works in tiles, and adds heights. Objects are in units already."""
+    """A mixin that overrides the queries of `TileMap`, which documents them. `SceneMap` combines the two.
+
+    It wraps `grid`, the same map in tiles. A query multiplies its coordinates by `resolution` (`n`, the tiles
+    per unit), asks `grid`, and divides the result. Map objects are in units already.
+    """
 
     def __init__(self, grid: TileMap, scene: Scene) -> None:
         self._grid = grid
         self._scene = scene
         self._heights = grid.contents.layers[0].ids
+        """The ground's height by row and column, in HEIGHT_STEPS per unit above the scene's origin. A 3D map
+        stores heights in place of the tile IDs of its first layer."""
         self.resolution = scene.resolution
         self.width, self.height = grid.width // scene.resolution, grid.height // scene.resolution
-        vars(self).update({name: getattr(grid, name) for name in _SHARED})
+        # `TileMap.__init__` does not run for this object.
+        vars(self).update({name: getattr(grid, name) for name in _COPIED_ATTRIBUTES})
 
     def __repr__(self) -> str:
         return f"<TileMap of {self.width} × {self.height} units at resolution {self.resolution}>"
@@ -47,20 +61,28 @@ class SceneQueries:
         return x - left, z - top
 
     def _height_at(self, x: float, y: float) -> float:
-        """Interpolate the IDs between the centers of tiles, as docs/reference/netcode.md specifies."""
-        if not (own := self._grid._contains(x, y) and self._height_id(floor(x), floor(y))):
+        """Return the height in steps at a point in tiles, as docs/reference/netcode.md specifies.
+
+        It is interpolated bilinearly between the four nearest tile centers, leaving out those without ground.
+        """
+        if not self._grid._contains(x, y):
             return 0.0
         column, row = floor(x), floor(y)
-        u, v = x - column - 0.5, y - row - 0.5
+        own = self._tile_height(column, row)
+        if own == _NO_GROUND:
+            return 0.0
+        u, v = x - column - 0.5, y - row - 0.5  # the offset from the tile's center
         next_column, next_row = column + (1 if u > 0 else -1), row + (1 if v > 0 else -1)
-        beside, ahead = self._height_id(next_column, row), self._height_id(column, next_row)
-        diagonal = (beside or ahead) and self._height_id(next_column, next_row)
+        beside, ahead = self._tile_height(next_column, row), self._tile_height(column, next_row)
+        reaches_diagonal = beside != _NO_GROUND or ahead != _NO_GROUND
+        diagonal = self._tile_height(next_column, next_row) if reaches_diagonal else _NO_GROUND
         u, v = abs(u), abs(v)
         parts = (own, (1 - u) * (1 - v)), (beside, u * (1 - v)), (ahead, (1 - u) * v), (diagonal, u * v)
-        return sum(tile * weight for tile, weight in parts) / sum(weight for tile, weight in parts if tile)
+        total_weight = sum(weight for height, weight in parts if height != _NO_GROUND)
+        return sum(height * weight for height, weight in parts) / total_weight
 
-    def _height_id(self, column: int, row: int) -> int:
-        return int(self._heights.item(row, column)) if self._grid._contains(column, row) else 0
+    def _tile_height(self, column: int, row: int) -> int:
+        return int(self._heights.item(row, column)) if self._grid._contains(column, row) else _NO_GROUND
 
     def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
         n = self.resolution
@@ -68,6 +90,8 @@ class SceneQueries:
         x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
         if not self._grid.line_of_sight(x0, y0, x1, y1):
             return False
+        # No wall is in the way, but a hill can be. Compare the ground with the line at eye height, about once
+        # per tile.
         first, last = height(floor(y0), floor(x0)), height(floor(y1), floor(x1))
         first, last = first or last, last or first  # an end over water has no ground
         steps = ceil(hypot(x1 - x0, y1 - y0)) or 1
@@ -130,6 +154,7 @@ class SceneQueries:
         return [to_units(coordinate / self.resolution) / PRECISION for coordinate in route]
 
     def _search_tiles(self, max_distance: float) -> float:
+        """Check the range of a search, and convert it from units to tiles."""
         if not 0 <= max_distance <= (limit := MAX_SEARCH_TILES // self.resolution):
             raise ValueError(f"max_distance is {max_distance}, but must be between 0 and {limit} on this map")
         return max_distance * self.resolution

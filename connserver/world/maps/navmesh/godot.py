@@ -94,12 +94,15 @@ class _Scene:
         self._resources = {(each.tag, each.attributes.get("id")): each for each in sections}
         self._mesh = Mesh(np.empty((0, 3, 3)), np.empty(0, np.intp))
         self._loaded: dict[str, Floats] = {}
+        """The triangles of each mesh before any transform, by the text with which regions refer to it."""
         self._files: dict[str, str] = {}
         """The path in the project for each file that was read."""
         self._regions: list[Floats] = []
         self._triangle_count = 0
         self._shared_layers = -1
+        """The bitmask of the navigation layers that all regions have. It starts with all bits set."""
         self._notes: dict[tuple[str, str], list[str]] = {}
+        """The names of the nodes that share a warning, by its noun and text."""
 
     def read(self) -> Mesh:
         mesh = self._mesh
@@ -203,6 +206,7 @@ def _read_sections(text: str) -> list[_Section]:
         raise MapError(f"it is not in the text format of Godot 4; {_EXPORT}")
     if text.count("\n") > MAX_LINES:
         raise MapError(f"it has more than {MAX_LINES} lines; {_EXPORT}")
+    # Each section is (tag, attributes, the lines of each property). `value` is the latest of those lists.
     sections: list[tuple[str, dict[str, str], dict[str, list[str]]]] = []
     value: list[str] = []
     for line in filter(None, _LINE.findall(text, header.start())):

@@ -104,6 +104,9 @@ def read_mesh(path: Path) -> Mesh:
 
 
 class _Builder:
+    """Rasterizes a mesh, which it also modifies. The mesh has the scene's axes (x, y, z), with y up. Indexing
+    with `[0, 2, 1]` converts between those and the map's (x, y, height)."""
+
     def __init__(self, mesh: Mesh, options: MeshOptions) -> None:
         self._mesh = mesh
         self._options = options
@@ -131,6 +134,7 @@ class _Builder:
         default = floor(low[0] / ORIGIN_STEP) * ORIGIN_STEP, floor(low[1] / ORIGIN_STEP) * ORIGIN_STEP
         origin: tuple[int, int] = self._options.origin or default
         self._left, self._top = origin[0], origin[1]
+        # One unit below the mesh, because a stored height of 0 means that there is no ground.
         self._base = floor(low[2]) - 1
         if self._left > low[0] or self._top > low[1]:
             raise MapError(
@@ -148,6 +152,7 @@ class _Builder:
 
     def build(self) -> Contents:
         """Return the map. Its objects are in units, and everything else is in tiles."""
+        # `first[i]` and `second[i]` are the indexes of two fragments in the same tile.
         fragments, first, second, connected = self._find_ground()
         joints = first[connected], second[connected]
         patches = label_components(len(fragments.tile), *joints)
@@ -155,7 +160,8 @@ class _Builder:
         ones, others = fragments.select(first), fragments.select(second)
         gaps = abs(ones.height - others.height) * (ones.covers_center & others.covers_center)
         objects = [to_object(number, marker, self._scene) for number, marker in enumerate(self._markers, 1)]
-        if (is_apart & (gaps > MAX_STEP)).any():
+        has_floors = (is_apart & (gaps > MAX_STEP)).any()
+        if has_floors:
             stacks = Stacks(fragments, joints, self._base, self._columns, self._options.resolution)
             return self._build_floors(stacks, objects)
         is_covered = gaps >= MIN_HEADROOM / HEIGHT_STEPS
@@ -184,6 +190,7 @@ class _Builder:
         is_kept = np.isin(islands, islands[triangle[entrances]])
         self._losses.report_islands(fragments, islands, is_kept, self._markers)
         kept = is_kept[triangle]
+        # The index that each kept fragment has after the selection.
         numbers = kept.cumsum(dtype=np.int32) - 1
         pairs = kept[first] & kept[second]
         return fragments.select(kept), numbers[first[pairs]], numbers[second[pairs]], connected[pairs]
@@ -303,6 +310,7 @@ def _join_regions(mesh: Mesh) -> None:
         mesh.triangles[is_joinable][:, :, [0, 2, 1]], mesh.regions[is_joinable], mesh.edge_margin
     )
     check_counts(0, len(quads))
+    # Each quad becomes two triangles, which belong to no region (-1).
     added = quads[:, [[0, 1, 2], [0, 2, 3]]].reshape(-1, 3, 3)[:, :, [0, 2, 1]]
     mesh.triangles = np.concatenate((mesh.triangles, added))
     mesh.regions = np.append(mesh.regions, np.full(len(added), -1))

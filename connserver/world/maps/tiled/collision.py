@@ -1,4 +1,8 @@
-"""Decides which tiles are solid and opaque, from a map's tile layers and objects."""
+"""Decides which tiles are solid and opaque, from a map's tile layers and objects.
+
+A `solid` or `opaque` flag of None is not set, and the next rule decides. A *gid* is Tiled's global tile ID:
+ID_MASK selects the tile, and the other bits flip it.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ MAX_DRAWING_STEPS: Final = 5_000_000
 """Bounds the time spent on solid objects to a few seconds. A step is one edge in one row of tiles."""
 CELLS_PER_STEP: Final = 100
 INSET: Final = 1e-6
+"""In tiles. A shape is shrunk by this much, so that it does not block a tile that it only touches."""
 
 Cells = NDArray[np.intp]
 """An array of (row, column)."""
@@ -76,7 +81,9 @@ class Collision:
         ]
         """The ranges of IDs of the tilesets with tiles that block other cells than their own."""
         self._plain_tiles: dict[tuple[int, int], int] = {}
+        """The results of `_first_alike`, by the tileset's first gid and the flip bits."""
         self._footprints: dict[tuple[int, Point], Cells] = {}
+        # For each tile that its tileset describes: (solid, opaque, whether it has collision shapes).
         self._tiles = {
             gid: (*self._flags(tile.values()), bool(tile.objectgroup and tile.objectgroup.objects))
             for gid, tile in tilesets.tiles.items()
@@ -110,6 +117,7 @@ class Collision:
         `offset` is in pixels.
         """
         default = _blocks(solid, opaque)
+        # The tiles that differ from the layer's default: first in being solid, then in being opaque.
         exceptions: tuple[list[int], list[int]] = [], []
         for gid, tile in self._tiles.items():
             for index, value in enumerate(_blocks(solid, opaque, tile)):
@@ -141,6 +149,7 @@ class Collision:
         for gid, positions in zip(distinct.tolist(), np.split(cells[order], starts)[1:], strict=True):
             if (gid, offset) not in self._footprints:
                 self._footprints[gid, offset] = self._footprint(gid, offset)
+            # Every position is added to every cell of the footprint. Python loops over the shorter array.
             shorter, longer = sorted((self._footprints[gid, offset], positions), key=len)
             self._spend(len(shorter) * (1 + len(longer) // CELLS_PER_STEP))
             for row, column in shorter:
