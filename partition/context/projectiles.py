@@ -28,7 +28,11 @@ _pack, _pack_each = reusable_packer(), reusable_item_packer()
 def new_launch(
     launcher: Entity, kind: EntityKind | None, toward: Point, given: Mapping[str, Any], time: float
 ) -> Launch:
-    """Check the arguments of `Entity.launch`, and return its effect."""
+    """Check the arguments of `Entity.launch`, and return its effect.
+
+    `kind` is None if the game has passed an undeclared class. `given` has its values for the fields of the
+    projectile, and `time` is in world time.
+    """
     if kind is None or kind.flight is None or kind.declared.world is not launcher.DECLARATION.world:
         raise TypeError("launch: pass a class that is declared with @world.projectile in this entity's world")
     if len(toward) != 2 or not all(map(isfinite, toward)):
@@ -53,6 +57,7 @@ def new_launch(
     else:
         course = floors.pack_course(time, speed, line, toward)
     shooter, spared = str(launcher.entity_id), ""
+    # A projectile that a hit handler launches belongs to the original shooter, and spares earlier targets.
     if isinstance(launcher, Projectile):
         shooter, spared = launcher.cs_shooter, launcher.cs_spared
     return Launch(
@@ -68,6 +73,7 @@ def new_launch(
 
 
 def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, Any]) -> dict[str, Any]:
+    """Return the plain values of the fields `names`, including defaults. Raises TypeError."""
     label = f"launch: projectile {kind.kind.name}"
     fields = {}
     if unknown := given.keys() - names:
@@ -89,7 +95,10 @@ def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, A
 
 
 def pack_impact(launch: Launch, kind: str, key: str, point: Point) -> bytes:
-    """Pack a projectile that has ended at a point."""
+    """Pack a projectile that has ended at a point. `key` is its entity ID.
+
+    `read_impact` unpacks the items by position. The two elevations exist only on a map with floors.
+    """
     origin = read_route(launch.course).origin
     elevations = (elevation_of(origin), elevation_of(point)) if elevation_of(origin) is not None else ()
     return _pack(
@@ -108,9 +117,12 @@ def pack_impact(launch: Launch, kind: str, key: str, point: Point) -> bytes:
 
 
 def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projectile:
-    """Return the projectile for a handler in a zone. It belongs to no transaction, so nothing stores it."""
-    name, key, place, (x, y), point, shooter, spared, packed, *elevations = msgpack.unpackb(impact)
-    kind = kinds.by_name[name]
+    """Return the projectile for a handler in a zone. It belongs to no transaction, so nothing stores it.
+
+    `impact` comes from `pack_impact`. `target` is the ID of the entity that was hit, or "" for a wall.
+    """
+    kind_name, key, place, (x, y), point, shooter, spared, packed, *elevations = msgpack.unpackb(impact)
+    kind = kinds.by_name[kind_name]
     ref = Ref[Any](key)
     fields = {
         name: kind.fields[name].adapted(value)[0]

@@ -98,11 +98,16 @@ class States:
         self._turn = objects.turn
         self._oid = object_id(router.groups.firsts[group], STATES_LOCAL)
         self._declared: dict[int, StateKind] = {}
+        """By the ID of their objects."""
         self._stored = StoredStates({})
         self._copies: dict[StateKind, Object] = {}
+        """The read-only objects that handlers get, built from the replicas."""
         self._postponed: dict[StateWanted, None] = {}
-        """Not stored, because a new primary sends its states to all groups."""
-        self._retry_at = self._overdue_at = 0.0
+        """The requests to repeat. They are not stored, because a new primary sends all its states."""
+        self._retry_at = 0.0
+        """When to repeat `_postponed`, in world time."""
+        self._overdue_at = 0.0
+        """From this Unix time on, a missing or unreadable replica counts as overdue."""
         router.handle(StateWanted, self._on_wanted)
         router.handle(ReplicateState, self._distribute)
 
@@ -196,6 +201,7 @@ class States:
         self._on_change(image.oid, caller.session)
 
     def _on_change(self, oid: int, author: int = 0) -> None:
+        """Replicate a changed state, or create a missing one. `author` is the changing session, or 0."""
         if oid not in self._declared:
             return
         wanted = _wanted(self._declared[oid], *ALL_PARTITIONS)
@@ -270,6 +276,7 @@ class States:
     # --- in every group ---
 
     def _distribute(self, message: ReplicateState) -> None:
+        """Keep a replica, and pass it on to the other groups in its range of partitions."""
         replica = message.replica
         groups = self._router.groups
         own = self._declared.get(replica.oid) if self._router.is_local(replica.oid) else None

@@ -70,6 +70,7 @@ class BackgroundWork:
         self._deliver = on_result
         self._on_incident = on_incident
         self._pools: dict[tuple[str, int], _Pool] = {}
+        """By the name of the queue and its declared threads. The default queue has the name ""."""
         self._is_stopped = False
         self.use(functions)
 
@@ -104,6 +105,7 @@ class BackgroundWork:
             # Anyone can send logins, so they need a short, fair queue that no other work depends on.
             function = replace(function, queue=f"login {function.name}", threads=LOGIN_THREADS)
         pool = self._pool(function)
+        # The default queue gives all jobs the same sender, which makes it first come, first served.
         address, user = (work.address, caller.user) if function.queue else ("", 0)
         dropped = pool.waiting.push(address, user, _Job(function, work, caller, note))
         if dropped is not None:
@@ -151,6 +153,7 @@ class BackgroundWork:
         return current if current.process_timeout_s and not isinstance(current, DurableFunction) else function
 
     def _run(self, pool: _Pool, job: _Job) -> None:
+        """Run a job on a thread of the pool, and pass its result to the event loop."""
         with job.note(), log_as(job.function.plugin, job.function.version):
             value, error = self._call(job.function, job.work)
         self._loop.call_soon_threadsafe(self._finish, pool, job, value, error)

@@ -76,6 +76,7 @@ class HttpAnswers:
         self._contents: dict[Slot, int] = {}
         """The content hash of each request in progress that started on this worker."""
         self._after = 0
+        """The ID after which the expiry scan continues, or 0 between scans."""
         self._due = inf
 
     def load(self) -> None:
@@ -97,6 +98,7 @@ class HttpAnswers:
         return stored is not None and stored.body is not None and stored.progress is None
 
     def _lookup(self, slot: Slot) -> tuple[int, StoredAnswer] | None:
+        """Return the ID and record of a slot's answer, even if it has expired."""
         for oid in range(slot.first, slot.first + SLOT_IDS):
             stored = self._objects.get(oid, StoredAnswer)
             if stored is not None and stored.key == slot.key:
@@ -107,6 +109,7 @@ class HttpAnswers:
         """Whether this key was already used for a request with different content."""
         stored = self.find(slot)
         present = self._contents.get(slot, 0) if stored is None else stored.content
+        # A hash of 0 means that the key is new, or may be reused with any content.
         return 0 not in (present, content) and present != content
 
     def join_pending(self, slot: Slot, source: RequestSource) -> bool:

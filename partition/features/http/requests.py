@@ -70,6 +70,13 @@ class Key(NamedTuple):
     """The identity of a request, and the retention time of its answer.
 
     `content` is a hash of the request if the key must not be reused with other content, and otherwise 0.
+    `text` is hashed into the ID of the stored answer, so its form must not change. `kept_s` also tells the
+    kinds of keys apart:
+
+        text            kept_s                                  chosen by
+        "key …"         IN_LEDGER_S or PLUGIN_KEY_RETENTION_S   the route's `key` function
+        "header …"      HEADER_KEY_RETENTION_S                  the Idempotency-Key header
+        "from …"        UNKEYED_RETENTION_S                     the gateway, for its own retransmissions
     """
 
     text: str
@@ -86,7 +93,7 @@ class Target(NamedTuple):
 
 
 class HttpRequests:
-    """Answers the HTTP requests of a group."""
+    """Answers the HTTP requests of a group. A `route` of None stands for a call of a user's method."""
 
     def __init__(self, core: Core, sessions: SessionServices, people: People, answers: HttpAnswers) -> None:
         self._core = core
@@ -162,6 +169,7 @@ class HttpRequests:
     def _track(
         self, request: PendingRequest, route: HttpRoute | None, sent: TrackedRequest, key: Key, target: Target
     ) -> None:
+        """Tell `Webhooks` about a request that may deliver goods, with its key as the sender knows it."""
         if route is not None and _may_deliver(route, sent):
             key_text = key.text.partition(" ")[2] if request.has_key else ""
             self._webhooks.track(request, Arrival(route, sent, key_text, target.me or 0, target.name))

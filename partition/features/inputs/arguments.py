@@ -37,6 +37,7 @@ class InputArguments:
             if record is None
             else (msgspec.msgpack.Decoder(record).decode, msgspec.json.Decoder(record).decode)
         )
+        """The typed decoders, indexed by `is_json`. None if the method's parameters are too complex."""
 
     def decode(self, data: Raw, is_json: bool) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """The positional and keyword arguments; ClientError if they are invalid."""
@@ -73,18 +74,21 @@ def _record_type(signature: Signature) -> type[msgspec.Struct] | None:
     return msgspec.defstruct("Arguments", fields, rename=names, forbid_unknown_fields=True, gc=False)
 
 
-def _scalar_type(word: Type) -> Any:
-    if isinstance(word, OneOf):  # of an optional number; an explicit null takes the slow path
-        others = [each for each in word.options if not (isinstance(each, Primitive) and each.name == "null")]
+def _scalar_type(declared: Type) -> Any:
+    """Return the msgspec annotation for a number or flag, or None if the type needs the ordinary checks."""
+    if isinstance(declared, OneOf):  # of an optional number; an explicit null takes the slow path
+        others = [
+            each for each in declared.options if not (isinstance(each, Primitive) and each.name == "null")
+        ]
         return _scalar_type(others[0]) if len(others) == 1 else None
-    if not isinstance(word, Primitive) or word.cls or word.constraints:
+    if not isinstance(declared, Primitive) or declared.cls or declared.constraints:
         return None
-    if word.name == "boolean":
+    if declared.name == "boolean":
         return bool
-    number = _NUMBERS.get(word.name)
+    number = _NUMBERS.get(declared.name)
     if number is None:
         return None
-    lowest, highest = (word.bounds.min, word.bounds.max) if word.bounds else (None, None)
+    lowest, highest = (declared.bounds.min, declared.bounds.max) if declared.bounds else (None, None)
     lowest = -LARGEST_INTEGER if lowest is None else max(lowest, -LARGEST_INTEGER)
     highest = LARGEST_INTEGER if highest is None else min(highest, LARGEST_INTEGER)
     if lowest > highest:

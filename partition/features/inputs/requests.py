@@ -32,6 +32,7 @@ from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Binding
 
 _DECODERS: Final = msgspec.msgpack.Decoder(InputFrame).decode, msgspec.json.Decoder(InputFrame).decode
+"""Indexed by `is_json`."""
 
 AvatarInput = Callable[[Binding, InputFrame, bool, ClientError | None], bool]
 """Runs an input for a zone of a world; see `partition.features.worlds.inputs`."""
@@ -63,6 +64,7 @@ class InputRequests:
         self._replies = replies
         self._gateways: set[int] = set()
         self._announced: InputMethods = {}
+        """What the gateways were last told."""
 
     def receive(self, gateway: int, connection: int, body: bytes, refusal: ClientError | None = None) -> bool:
         """Handle one input, or reject it with `refusal`. Returns whether handlers have run."""
@@ -73,6 +75,7 @@ class InputRequests:
             return False  # the gateway has decoded it, so only the nesting can be too deep here
         sender = gateway, connection
         worlds = self._dispatcher.plugins.worlds
+        # The number is 0 for a call that the gateway has converted into an input.
         if worlds and frame.number and frame.room.partition(":")[0] in worlds:
             try:
                 return self._avatar_input(sender, frame, is_json, refusal)
@@ -150,7 +153,11 @@ class InputRequests:
 
 
 def input_methods(plugins: PluginTable) -> InputMethods:
-    """The names that accept inputs in every kind of room that has them, with the period of their ticks."""
+    """The names that accept inputs in every kind of room that has them, with the period of their ticks.
+
+    The period is 0 if gateways must not wait for a tick: it is too slow, or differs between the kinds.
+    """
+    # By name, its periods in all kinds of rooms. Infinity marks a kind in which it accepts no inputs.
     periods: dict[str, set[float]] = {}
     for kind in plugins.rooms.values():
         period = kind.tick_period_s if kind.tick_period_s <= MAX_INPUT_DELAY_S else 0.0
@@ -158,6 +165,7 @@ def input_methods(plugins: PluginTable) -> InputMethods:
             periods.setdefault(name, set()).add(period if name in kind.inputs else inf)
     for name, world in plugins.worlds.items():
         tick_s = 1 / world.declared.hz
+        # This key covers all inputs to the world. A slow tick is divided into equal, short enough periods.
         periods[f"{name}:"] = {tick_s / ceil(tick_s / MAX_INPUT_DELAY_S)}
     return {
         name: min(values) if len(values) == 1 else 0.0

@@ -50,7 +50,10 @@ class InputRuns:
         self._turn = turn
 
     def add(self, room: Room, viewer: Viewer, step: Step | None, number: int = 0) -> bool:
-        """Queue an input, or without `step` only its acknowledgement. Returns whether handlers have run."""
+        """Queue an input, or without `step` only its acknowledgement. Returns whether handlers have run.
+
+        `number` is the client's sequence number, or 0 for an input that needs no acknowledgement.
+        """
         if room.jitter_buffers or (step is not None and step.method.step_hz):
             is_buffered = self._buffer(room, viewer, step, number)
             if is_buffered:
@@ -123,6 +126,7 @@ class InputRuns:
         """
         if self.budgets is None or room.inputs is None:
             return
+        # The window shrinks, at most by half, after a wait longer than SLOWEST_TICK_S, and otherwise grows.
         factor = max(SLOWEST_TICK_S / max(gathered_s, MIN_WINDOW_S), 0.5)
         room.input_window_s = min(max(room.input_window_s * factor, MIN_WINDOW_S), MAX_WINDOW_S)
         if gathered_s > room.input_window_s:
@@ -159,6 +163,7 @@ class InputRuns:
                 viewer = room.by_binding.get(binding)
                 if viewer is not None:
                     viewer.acked = number
+            # Acknowledgements travel in state updates, so one is needed even if no field has changed.
             self._dispatcher.store.changed_fast.setdefault(room.object, {})
         return ticked
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from partition.features.ledger.applying import Applying
 
 REPLAY_LOCAL: Final = 0xE_0000
+"""The local ID of the `Replay`, in each group's first partition."""
 PAGE_ENTRIES: Final = 256
 ASK_INTERVAL_S: Final = 0.1
 PATIENCE_ANSWERS: Final = 300
@@ -79,10 +80,13 @@ class Replayer:
         self._applying = applying
         self._oid = object_id(core.first_partition, REPLAY_LOCAL)
         self._due = inf
+        """During a replay, when to send the next question. 0 means immediately."""
         self._retry_due = 0.0
+        """Outside a replay, when to try the pending entries again."""
         self._asked = 0
-        """The entry of this group that group 0 has asked for last."""
+        """The unfinished entry of this group for whose end group 0 waits, or 0."""
         self._unfinished_answers = 0
+        """In group 0, how often the current entry has been reported as unfinished."""
         self._patience = PATIENCE_ANSWERS
         core.ledger.ended.connect(self._on_entry_ended)
         core.router.handle(ApplyEntry, self._on_apply)

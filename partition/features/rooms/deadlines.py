@@ -97,8 +97,8 @@ class Deadlines:
         if room is not None and kind is not None:
             values = room.__dict__
             later = {name: _extended(kind, name, values[name], since, seconds) for name in kind.deadlines}
-            if total := _downtime_field(kind):
-                later[total] = values[total] + max(seconds, 0.0)
+            if total_field := _downtime_field(kind):
+                later[total_field] = values[total_field] + max(seconds, 0.0)
             if changed := {name: value for name, value in later.items() if value != values[name]}:
                 # A borrower writes back only what it has edited, so this need not wait for a loan.
                 with self._store.unlocked([oid] if oid in self._store.lent else []):
@@ -110,6 +110,7 @@ class Deadlines:
 
 
 def _downtime_field(kind: Kind) -> str:
+    """Return the name of the field in which a kind adds up its seconds of outage, or ""."""
     return getattr(kind.cls, "DOWNTIME_FIELD", "")
 
 
@@ -122,6 +123,7 @@ def _record_type(kind: str, deadlines: tuple[str, ...]) -> type[StoredRecord]:
 
 
 def _pending_times(kind: Kind, record: StoredRecord, since: float) -> list[float]:
+    """Return the deadlines after `since`. A downtime field counts as one that never passes."""
     times = [inf] if _downtime_field(kind) else []
     values = [getattr(record, name) for name in kind.deadlines]
     while values:
@@ -142,6 +144,7 @@ def _unix_time(value: Any) -> float:
 
 
 def _extended(kind: Kind, field: str, value: Any, since: float, seconds: float) -> Any:
+    """Like `_later`, but rounds the delay if the field cannot hold fractions."""
     later = _later(value, since, seconds)
     try:
         kind.fields[field].type.check(later)

@@ -50,6 +50,7 @@ class StoredTime(StoredRecord):
     """See `Outages`. None in the format of 0.5.0 and earlier, which kept `at` current only while members
     were connected."""
     paused_since: float | None = None
+    """Since when maintenance has been extending deadlines, or None outside maintenance."""
 
 
 class Downtime:
@@ -65,18 +66,23 @@ class Downtime:
         self._deadlines = Deadlines(core)
         self._outages = Outages(core, self._deadlines)
         self._stored: StoredTime | None = None
+        """A copy of the record, or None while no deadline depends on the time."""
         self._candidates: dict[int, None] = {}
         """The objects of the rooms that have a deadline or timer ahead, and of others not yet checked."""
         self._unchecked: list[int] = []
         """The partitions whose rooms have yet to become candidates."""
         self._checked_at = 0.0
+        """When `_check_candidates` last finished."""
         self._gateways: set[int] = set()
         """The gateways that are connected to this worker."""
         self._waiting: set[int] = set()
         """The objects of the rooms that are still paused."""
         self._polled_at = 0.0
+        """The time up to which the `_waiting` rooms have been extended."""
         self._grace_ends = 0.0
+        """When the `_waiting` rooms continue without their missing members."""
         self._was_restart = False
+        """Whether the last outage was longer than RESTART_S."""
 
     def load(self) -> None:
         """Load the last time that the previous primary recorded."""

@@ -45,10 +45,12 @@ class Outages:
         self.paused_since: float | None = None
         """The start of the outage that is still growing."""
         self.unfinished: tuple[Outage, ...] = ()
+        """The outages that have ended, but that some rooms still lack, oldest first."""
         self._partitions: list[int] = []
         """The partitions whose empty rooms have yet to be extended."""
 
     def _all(self, until: float) -> tuple[Outage, ...]:
+        """Return the unfinished outages, followed by the growing one as if it ended at `until`."""
         if self.paused_since is None:
             return self.unfinished
         return *self.unfinished, (self.paused_since, until)
@@ -77,6 +79,7 @@ class Outages:
         self._update_listeners()
 
     def _update_listeners(self) -> None:
+        """Intercept operations and handlers only while a room may lack an outage."""
         self._router.observe(None)
         self._entering.disconnect(self._before_use)
         if self.unfinished or self.paused_since is not None:
@@ -84,7 +87,10 @@ class Outages:
             self._entering.connect(self._before_use)
 
     def begin(self, outages: Iterable[Outage]) -> None:
-        """Add outages, and extend the rooms that cannot wait."""
+        """Add outages, and extend the rooms that cannot wait.
+
+        Without new outages, this starts to apply those that are already in `unfinished`.
+        """
         self.unfinished += tuple(outages)
         if not self.unfinished:
             return
@@ -122,6 +128,7 @@ class Outages:
             self._catch_up(oid, self._turn.now)
 
     def _catch_up(self, oid: int, now: float) -> None:
+        """Extend the room with this object by the outages that it lacks, and note that in `room.outage`."""
         room = self._rooms.of_object(oid)
         outages = self._all(now)
         if room is None or room.outage == outages[-1]:
@@ -129,6 +136,7 @@ class Outages:
         missing = _after(room.outage, outages)
         room.outage = outages[-1]
         if self.paused_since is not None and not self._pauses.is_paused(room):
+            # The room is running despite the maintenance, so it does not get the growing outage.
             since, _ = missing.pop()
             if not missing and since // RUNNING_WRITE_S == now // RUNNING_WRITE_S:
                 return  # or each of its ticks would need a log entry

@@ -65,6 +65,7 @@ class RoomRegistry:
         self._scans = scans
         self._stops = stops
         self._rooms: dict[str, Room] = {}
+        """By name, the rooms that are not set aside."""
         self._dormant: dict[str, Room | int] = {}
         """The rooms that are set aside; only the id of one that nothing has asked for since `load`."""
         self._may_sleep: set[str] = set()
@@ -235,6 +236,7 @@ class RoomRegistry:
         return self._longest_empty(kind)[1]
 
     def _longest_empty(self, kind: str) -> tuple[str, float]:
+        """Return the longest-empty room and when it became empty, plus later stops, or else ("", inf)."""
         stored = self._stored_empty[kind]
         while stored and not self._is_still_empty(*stored[0]):
             heappop(stored)
@@ -246,6 +248,7 @@ class RoomRegistry:
         return name, since + self._stops.seconds_since(since)
 
     def _is_still_empty(self, since: float, name: str) -> bool:
+        """Whether an entry of `_stored_empty` is still valid."""
         room = self._rooms.get(name) or self._dormant.get(name)
         if isinstance(room, Room):
             return room.empty_since == since
@@ -330,6 +333,7 @@ class RoomRegistry:
             if stored is None or record is None or (room := self.get(record.name)) is None:
                 continue
             body = stored["body"]
+            # Without the map's one-byte header, this is the field as it appears within a packed event.
             sender = pack({"from": room.shown(user.name)})[1:]
             if sender in body or (user.is_distinctive and user.is_named_in(body)):
                 empty: Message = {"msg": "room.message", "room": room.name, "seq": stored["seq"], "from": ""}

@@ -28,6 +28,7 @@ MAX_SCANNED_ROOMS = 256
 """The maximum number of rooms to examine for one with enough seats for a party."""
 
 _LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
+"""For the names of rooms. It omits the look-alikes l, 1, o and 0."""
 _NAME_LETTERS = 10
 
 
@@ -35,7 +36,7 @@ class _Search(Struct):
     """The open rooms of one search. `free` lists the rooms with more free seats than unanswered joins."""
 
     openings: dict[str, tuple[int, StoredOpening]] = field(default_factory=dict)
-    """Room name → (id, stored opening)."""
+    """Room name → (id, stored opening). The id is 0 until a legacy search is converted."""
     free: dict[str, None] = field(default_factory=dict)
 
 
@@ -74,7 +75,9 @@ class RoomSearch:
         search = self._modify(find.search)
         refused = find.join.refused
         open_rooms = self._with_seats(search, 1 + len(find.join.party))
-        open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < MAX_REFUSALS else 0)
+        # Look far enough to get past the rooms that have refused. Without a candidate, a new room opens.
+        max_candidates = len(refused) + 1 if len(refused) < MAX_REFUSALS else 0
+        open_rooms = islice(open_rooms, max_candidates)
         name = next((room for room in open_rooms if room not in refused), "")
         create = not name
         if create:
@@ -139,6 +142,7 @@ class RoomSearch:
         self._list(oid, opening)
 
     def _list(self, oid: int, opening: StoredOpening) -> None:
+        """Index an opening in memory, without storing it."""
         search = self._searches.setdefault(opening.search, _Search())
         search.openings[opening.room] = oid, opening
         if opening.free > opening.sent:
@@ -168,8 +172,8 @@ def continue_search(router: CallRouter, join: Join) -> None:
 
     `join.room` is the kind, or the room that last refused the join.
     """
-    kind, _, room = join.room.partition(":")
-    if room:
+    kind, _, suffix = join.room.partition(":")
+    if suffix:
         join = msgspec.structs.replace(join, refused=[*join.refused, join.room])
     if join.present:
         room, *present = join.present

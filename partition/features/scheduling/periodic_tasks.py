@@ -89,8 +89,8 @@ class PeriodicTasks:
             self._updates.hold()
         for name, partitions, dt in self._schedule.take_due(self._turn.now, self._queue):
             every = self._dispatcher.plugins.periodic_tasks[name]
-            part = min(1.0, every.period_s / dt)
-            self._rates[name] = part if name not in self._rates else 0.9 * self._rates[name] + 0.1 * part
+            rate = min(1.0, every.period_s / dt)
+            self._rates[name] = rate if name not in self._rates else 0.9 * self._rates[name] + 0.1 * rate
             # Former targets are dropped: the time in which a room is empty must not count for `ctx.dt`.
             targets = self._targets[name] = self._find_targets(every, partitions, self._targets.get(name, {}))
             if targets:
@@ -107,6 +107,7 @@ class PeriodicTasks:
     def _find_targets(
         self, every: Every, partitions: list[int], known: dict[int, _Target]
     ) -> dict[int, _Target]:
+        """Return a task's targets by object or partition. The `known` ones keep their state."""
         if every.method.room:
             oids = sorted(self._rooms.occupied(every.method.room))
         elif every.each:
@@ -140,7 +141,8 @@ class PeriodicTasks:
             target.key = key_of("every", name, *where, method.plugin, method.version)
         key = target.key
         target.ran_at = now
-        may_run, has_run = guard.allows(key, name, method.plugin, method.version), False
+        may_run = guard.allows(key, name, method.plugin, method.version)
+        has_run = False
         if room is not None and self._is_paused(room):
             may_run = False
         if room is not None and room.jitter_buffers:
@@ -149,6 +151,7 @@ class PeriodicTasks:
             if dt > SLOWEST_TICK_S or room.input_window_s < MAX_WINDOW_S:
                 is_frequent = every.period_s <= MAX_INPUT_DELAY_S  # then no input has run since its last run
                 self._inputs.shed(room, dt if is_frequent else now - room.inputs.since)
+            # If possible, the tick runs in the same transaction as the inputs.
             tick = None
             if may_run and not self._schedule.has_timed_out(name, target.partition, oid):
                 tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.enter, key))
@@ -186,7 +189,7 @@ class PeriodicTasks:
             invocation, Repeat((target.key, partition), self._run_again, (name, target, dt, guard))
         )
         if outcome is None:
-            target.ran_at -= dt
+            target.ran_at -= dt  # it has to wait, so its next `ctx.dt` must include this time
         elif outcome.error is not None and outcome.error.error == "timeout":
             schedule.pause((name, partition, oid), self._turn.now)
         elif has_timed_out:

@@ -48,11 +48,14 @@ class Rewrites:
     def plugins_changed(self) -> None:
         """Start over with the current kinds."""
         self._kinds = [kind for kind in self._core.plugins.kinds.by_name.values() if kind.undone]
+        """The kinds with schemas that were rolled back."""
         self._pass: Iterator[tuple[Kind, int]] | None = None
+        """The objects that the current pass has yet to visit, or None between passes."""
         self._skipped = 0
         """The number of objects that the latest pass could not rewrite."""
         self._checked_at = 0.0
         self._is_settled = not self._kinds
+        """Whether the last check has found nothing left that a pass could rewrite."""
 
     def remaining(self) -> int:
         """Return how many objects are still to be rewritten."""
@@ -139,6 +142,7 @@ class Rewrites:
         core.outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _in_current_schema(self, kind: Kind, image: Image) -> bytes | None:
+        """Return an object's packed fields after migrating it back, or None if it must stay as it is."""
         migrator = Migrator(kind, image.oid, {}, is_for_storing=True)
         try:
             fields = migrator.run(read_fields(image), kind.migrations(image.schema))

@@ -63,15 +63,18 @@ class StoredSweep(StoredRecord):
     arguments: Fields
     caller: Caller
     continuation: int
+    """The ID of its `then`, or 0."""
     after: int
     objects: int = 0
+    """The runs counted for its `then`, including the `failed` ones and those of earlier groups."""
     failed: int = 0
     by_home: bool = False
+    """Whether the kind is an entity, which is visited through its home."""
     pending: int = 0
 
 
 class Sweeps:
-    """The sweeps that are running in this group."""
+    """The sweeps that are running in this group. `oid` is always the ID of a `StoredSweep`."""
 
     def __init__(
         self,
@@ -170,6 +173,7 @@ class Sweeps:
         return memory is not None and not memory.admits_buffer(self._unarchived_bytes())
 
     def _needs_run(self, oid: int) -> bool:
+        """Whether a sweep can continue, or its listing as parked is out of date."""
         is_paused = self._obstacle(self._running[oid]) is not None
         return is_paused != (oid in self._retries.entries) or self._can_run(oid)
 
@@ -251,7 +255,8 @@ class Sweeps:
         dispatcher = self._outcomes.dispatcher
         method = self._outcomes.plugins.internals[sweep.method]
         image = dispatcher.store.image(target)
-        is_here, is_away = image is not None, sweep.by_home and locator_id(target) in dispatcher.store
+        is_here = image is not None
+        is_away = sweep.by_home and locator_id(target) in dispatcher.store
         if sweep.by_home and image is not None:
             # An entity of another kind may have come home since its id was fetched.
             is_here = image.kind == sweep.kind and not _has_other_home(image)
@@ -266,7 +271,10 @@ class Sweeps:
     def _visit(
         self, oid: int, sweep: StoredSweep, target: int, error: ClientError | None, *, is_away: bool
     ) -> StoredSweep:
-        """Run the method, or call it if the object is away. Returns the new progress."""
+        """Run the method, or call it if the object is away. Returns the new progress.
+
+        `error` is set if the crash guard has quarantined this run, which then fails with it.
+        """
         plugins = self._outcomes.plugins
         is_heard = bool(sweep.continuation)
         # A part with a `then` makes up for failures by itself. A late run could erase a name's next owner.

@@ -50,9 +50,12 @@ def is_full(items: int, size: int, limit: int) -> bool:
 
 
 class _Answer(Struct):
+    """An answer in progress. `deadline` is in world time, and `used_s` is what its steps have taken."""
+
     question: SearchPartitions
     deadline: float
     steps: Iterator[None]
+    """Each `next` does a bounded amount of work. The last one sends the `Matches`."""
     used_s: float = 0.0
 
 
@@ -82,6 +85,7 @@ class Responder:
         answer = min(self.running.values(), key=attrgetter("used_s"))
         clock = self._core.host.stopwatch
         started = clock()
+        # A step yields None, so `next` is true only when none is left.
         if self._core.turn.world_time >= answer.deadline or next(answer.steps, "finished"):
             del self.running[answer.question.origin, answer.question.first]
         answer.used_s += clock() - started
@@ -104,11 +108,11 @@ class Responder:
     def _find(
         self, question: SearchPartitions, kind: Kind, matches: Matches
     ) -> Generator[None, None, Matches]:
+        """Return `matches` with this group's page, yielding after each step. Raises ClientError."""
         search = question.search
         index = self._store.search_index(kind)
-        if not index.collections.isdisjoint(
-            search.selection.ranges
-        ):  # single values in the searcher's version
+        if not index.collections.isdisjoint(search.selection.ranges):
+            # A range needs a single value. The field has one in the searcher's version, but not in this one.
             return replace(matches, error=unavailable(VERSIONS_DIFFER))
         while not index.is_complete:
             if (memory := self._core.dispatcher.memory) is not None and memory.is_nearly_exhausted():
@@ -143,6 +147,7 @@ class Responder:
         )
 
     def _method(self, kind: Kind, name: str) -> Method:
+        """Wrap a kind's `show` method as a read-only handler, which takes the ID of the object."""
         label = f"{kind.plugin}.{kind.cls.__name__}.{name}"
         read_only = f"{label} shows an object in a search, so it must not change or send anything"
         is_room = kind.name in self._core.dispatcher.plugins.rooms

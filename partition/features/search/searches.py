@@ -48,7 +48,9 @@ class _Progress(Struct):
     deadline: float
     missing: dict[int, int]
     ask_at: float = 0.0
+    """When to ask the `missing` ranges, or 0 for immediately. Like `deadline`, it is in world time."""
     wants_whole_pages: bool = False
+    """Set once a group's `_likely_share` has proved too small."""
     answers: list[Matches] = field(default_factory=list)
 
 
@@ -60,7 +62,9 @@ class Searches:
         self._core = core
         self._cursors = Cursors(core, secret, self.ask_again)
         self._running: dict[int, _Progress] = {}
+        """By the ID of the `StoredSearch`."""
         self._due = inf
+        """The earliest `ask_at`."""
         core.calls.searching.connect(self._begin)
         core.router.handle(Matches, self._on_matches)
 
@@ -73,6 +77,7 @@ class Searches:
         arguments = {name: value for name, value in call.arguments.items() if name != SEARCH}
         if not (continuation := self._core.calls.wait(call.origin, call.then, arguments, caller, question)):
             return
+        # Searches without a user count only towards the limit of the group.
         own = sum(each.stored.caller.user == caller.user != 0 for each in self._running.values())
         if own >= SEARCHES_PER_USER or len(self._running) >= SEARCHES_PER_GROUP:
             error = unavailable("too many are running")
@@ -165,6 +170,8 @@ class Searches:
         """Return the page, or ask again in the groups that have held back a match which belongs on it."""
         search = progress.stored.search
         answers = progress.answers
+        # A group that has stopped at its share names its next key. Sorting that in as an empty row shows
+        # whether the page needs more of that group's matches.
         held_back = {each.stopped_at: each for each in answers if each.stopped_at}
         rows = [row for each in answers for row in each.rows] + [(key, b"") for key in held_back]
         page = _first_page(rows, search)
@@ -192,7 +199,10 @@ class Searches:
 
 
 def _likely_share(limit: int, partitions: int) -> int:
-    """Return a number of a page's items that these partitions rarely exceed, if objects are spread evenly."""
+    """Return a number of a page's items that these partitions rarely exceed, if objects are spread evenly.
+
+    It is the mean plus about two standard deviations.
+    """
     expected = limit * partitions / PARTITIONS
     return ceil(expected + 2 * sqrt(expected)) + 1
 

@@ -45,11 +45,14 @@ class ReplyCache:
     def __init__(self, objects: SystemObjects, session: int, *, is_new: bool) -> None:
         self._objects = objects
         self._first = session + 1
+        """The first id of the ring of stored replies."""
         self._unread = not is_new
+        """Whether `_read` has yet to load the stored replies."""
         self._replies: OrderedDict[RequestKey, bytes | None] = OrderedDict()
         self._slots: dict[RequestKey, int] = {}
         """The write sequence number of each logged reply, which determines its object id."""
         self._count = 0
+        """The last write sequence number. They begin at 1, so `_first` is unused until the ring wraps."""
         self._floor = BELOW_ALL_IDS
         """The highest client id whose reply was evicted."""
         self._open: frozenset[int] = frozenset()

@@ -38,7 +38,11 @@ class PendingSearch(msgspec.Struct):
 
 
 class StoredSession(StoredRecord):
-    """The stored form of a session; the fields are those of `Session`."""
+    """The stored form of a session. `Session.record` writes it, and `SessionRegistry.load` reads it.
+
+    The field names are a storage format. A field without a docstring holds the `Session` attribute of the
+    same name.
+    """
 
     KIND: ClassVar[str] = "cs.session"
 
@@ -47,24 +51,34 @@ class StoredSession(StoredRecord):
     roles: list[str]
     tokens: list[str]
     place: Binding | None
+    """`Session.binding`."""
     expires: float
     rooms: list[str]
+    """The keys of `Session.rooms`."""
     view: View | None = None
     bot: str = ""
     hears: dict[str, str] = msgspec.field(default_factory=dict)
     resumed: RequestSource | None = None
+    """`Session.resumed_by`."""
     lost: bool | None = None
+    """None if the record lacks it. The session then counts as lost if it has no connection."""
     joins: int = 0
     numbers: list[int] = msgspec.field(default_factory=list)
+    """The values of `Session.rooms`, in the order of `rooms`. If the list is empty, all are 0."""
     searches: list[PendingSearch] = msgspec.field(default_factory=list)
     logged_in: float = 0.0
+    """0 for a bot, or if an earlier release did not store it. It then loads as the current time."""
     roles_until: float = inf
     claims: Fields = msgspec.field(default_factory=dict)
     build: int = 0
 
 
 class Session(Struct):
-    """One login of one user. While no client is connected, `binding` is None and it ends at `expires`."""
+    """One login of one user. While no client is connected, `binding` is None and it ends at `expires`.
+
+    Assigning an attribute stores nothing. `SessionRegistry` writes the `record`, which has only the
+    attributes in `StoredSession`. `replies` and `events` store themselves as separate objects.
+    """
 
     oid: int
     user: int
@@ -74,6 +88,7 @@ class Session(Struct):
     """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`."""
     binding: Binding | None
     expires: float
+    """In Unix seconds. 0 while a client is connected, and for a bot, which never expires."""
     replies: ReplyCache
     events: EventLog
     rooms: dict[str, int] = field(default_factory=dict)
@@ -111,11 +126,11 @@ class Session(Struct):
     address: str = ""
     """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
     has_address: bool = True
-    """False from a failover until that report."""
+    """False from a failover until the gateway has reported `address`."""
     queued_resumes: int = 0
     """The resumes of this session that wait for a busy worker."""
     retry_by: float = 0.0
-    """When a client that has given up such a resume should have sent the next. This is not stored."""
+    """When a client that has given up a queued resume should have sent the next. This is not stored."""
 
     @property
     def token(self) -> str:
@@ -134,6 +149,7 @@ class Session(Struct):
             return True
         if len(self.rooms) + len(self.searches) >= ROOMS_PER_SESSION:
             return False
+        # Fast path: with few rooms, even the longest names fit.
         if len(self.rooms) * ROOM_NAME_BYTES < ROOM_NAMES_BYTES:
             return True
         return sum(len(name.encode()) for name in (*self.rooms, room)) <= ROOM_NAMES_BYTES

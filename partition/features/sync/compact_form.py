@@ -38,7 +38,9 @@ class CompactForm:
         """Whether `trim` is due."""
         self._limit = SPARE_NAMES
         self._used: dict[int, str] = {}
+        """During `pack`, the names that the change uses, by number."""
         self._needs_float64 = False
+        """During `pack`, whether a float has reached MAX_FLOAT32."""
 
     def pack(self, time_ms: int, change: Any) -> tuple[bytes, bytes]:
         """`StateUpdate.compact` and `StateUpdate.names` of a difference without `splice`."""
@@ -60,6 +62,7 @@ class CompactForm:
         self.is_full = False
 
     def _map(self, values: dict[str, Any]) -> dict[int, Any]:
+        """Return a copy with numbers for its names, and update `_used` and `_needs_float64`."""
         numbers = self.numbers
         used = self._used
         compact = {}
@@ -102,6 +105,7 @@ class CompactForm:
 
 def with_time(compact: bytes, time_ms: int) -> bytes:
     """Replace the time in a change that was packed with the time 0."""
+    # The time follows the list's header, so it is the first zero byte.
     return compact.replace(b"\0", _pack_time(time_ms & _TIME_MASK), 1)
 
 

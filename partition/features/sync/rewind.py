@@ -27,19 +27,31 @@ COORDINATES: Final = frozenset("xyz")
 
 # These are the constants of docs/reference/netcode.md.
 CADENCE_GAPS: Final = 5
+"""A field's interval is the median of this many gaps between its changes."""
 EASE_S: Final = 0.5
+"""The time constant with which a field's delay approaches its target."""
 FAR: Final = 6
+"""A move of more than this many times the usual distance may be a teleport."""
 FORGET: Final = 0.01
+"""The weight with which a shorter move lowers the usual distance."""
 FIRST_STEP_S: Final = 0.1
+"""A room's tick period counts up to this value for the first estimate of its update interval."""
 PAUSE_S: Final = 1
+"""A gap this long is a pause, which says nothing about the interval."""
 RESYNC_S: Final = 0.18
+"""A delay that exceeds its target by more than this jumps to it."""
 SLEW: Final = 0.1
+"""The fastest change of a delay, in seconds per second."""
 SLOW_STEPS: Final = 1.25
+"""A field is slow if its interval is longer than this many of the room's."""
 TIMELY_STEPS: Final = 2.5
+"""An update continues the previous one if it follows within this many intervals."""
 WEIGHT: Final = 0.1
+"""The weight of a new gap in the moving average of the room's interval."""
 
 _NUMBERS: Final = (int, float)
 _ABSENT: Any = object()
+"""The value of an entry that does not exist."""
 _DEFAULTS: Final = Smoothing("")
 
 
@@ -83,6 +95,7 @@ class _Cadence:
         self._delay = self._target = self._eased_at = 0.0
 
     def delay(self, time: float) -> float:
+        """Return the delay at a time. It was `_delay` at `_eased_at`, and approaches `_target`."""
         if self._delay == self._target:
             return self._delay
         elapsed = max(0.0, time - self._eased_at)
@@ -230,6 +243,7 @@ class FieldHistory:
         return entries
 
     def _mix(self, old: Any, new: Any, part: float, smoothing: Smoothing) -> Any:
+        """Interpolate an entry by the fraction `part`. Properties that are not smoothed stay as in `old`."""
         angles = smoothing.angles
         if not (isinstance(old, dict) and isinstance(new, dict)):
             return _between(old, new, part, angles.get(smoothing.field, 0), angles)

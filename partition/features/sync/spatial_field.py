@@ -18,6 +18,7 @@ class SpatialField:
     def __init__(self, field: str, at: tuple[str, str]) -> None:
         self.field = field
         self._at = at
+        """The names of an entry's two coordinates."""
         self._interest: InterestTracker[str] | None = None
         """None until a viewer has a view."""
         self.used = False
@@ -82,6 +83,7 @@ class SpatialField:
         changed = change["set"][self.field] if "set" in change else {}
         removed: dict[str, list[Value]] = {}
         for path in change.get("gone", ()):
+            # [field, key] removes an entry, and a longer path removes something within it.
             if len(path) == 2:
                 interest.drop(path[1])
             elif len(path) > 2:
@@ -95,6 +97,7 @@ class SpatialField:
     def _difference(
         self, delta: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
     ) -> Message:
+        """Return one viewer's delta. `changed` and `removed` are the results of `_apply`."""
         field = self.field
         values = {}
         # If it is unknown what the client has of an entry, replace the entry entirely.

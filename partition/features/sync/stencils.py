@@ -61,6 +61,7 @@ class Stencil:
             raise ValueError("the holes are ambiguous")
         self._struct = struct.Struct(">" + code.join([f"{len(part)}s" for part in self._fixed]))
         self._items: list[Any] = [None] * (2 * holes + 1)
+        """The arguments of `_struct`: fixed bytes at even indexes, and holes at odd ones."""
         self._items[::2] = self._fixed
 
     def read(self, packed: bytes) -> Sequence[float] | None:
@@ -112,10 +113,13 @@ class Stencils:
 
     def __init__(self) -> None:
         self._credit = MAX_CREDIT
+        """The tokens in the bucket. A negative number postpones the next attempt."""
         self._state: Stencil | None = None
+        """Reads the floats of the packed state. None until one is cut, and after `forget`."""
         self._floats: Sequence[float] = ()
-        """Those of the last state."""
+        """The floats of the last state."""
         self._patterns: dict[bytes, _Pattern] = {}
+        """By their flags: one byte for each float of the state, which is 1 if it has changed."""
 
     def is_ready(self) -> bool:
         """Count an update, and return whether to try `pack` for it."""

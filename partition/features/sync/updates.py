@@ -55,7 +55,9 @@ class Updates:
         self.send_hz = declared.declared.send_hz
         slots_per_tick = declared.tick_period_s * self.send_hz
         self._follows_ticks = slots_per_tick < 1 + 1e-9
+        """Whether the room ticks at least once per slot."""
         self._sends_every_tick = abs(slots_per_tick - 1) < 1e-9
+        """Whether it ticks exactly once per slot, apart from rounding."""
         self._form = CompactForm()
         self._slot = -1
         """The last slot that an update has used."""
@@ -136,6 +138,7 @@ class Updates:
             if viewer.reads_compact:
                 needs_compact = True
                 break
+        # `Room.connections` returns the same cached map each time, so identity means all viewers.
         is_for_all = len(changes) == 1 and changes[0][0] is room.connections()
         name = room.name
         time_ms = round(time * 1000)

@@ -16,7 +16,11 @@ from partition.features.rooms.room import Room, Viewer
 from partition.objects.schema.kinds import Field
 
 Part = tuple[str, Hashable]
-"""(field, key). The key identifies the part's recipients; "" means everyone who may see the field."""
+"""(field, key). The key identifies the part's recipients; "" means everyone who may see the field.
+
+Any other string is the key of the member who owns the entry. A tuple marks a delta that `SpatialField` has
+filtered for a view.
+"""
 
 Parts = dict[Part, Message]
 
@@ -86,11 +90,14 @@ class Audience:
             if parts:
                 yield room.connections(), parts[COMMON]
             return
+        # Sort the parts by who gets them: single sessions (`special`), everyone (`usual`), or all viewers
+        # without a view (`placed`).
         special: dict[int, list[Part]] = {session: [] for session in own}
         usual = [COMMON] if COMMON in parts else []
         placed: list[Part] = []
         for part in parts:
             field = self._limited.get(part[0])
+            # The common part is in `usual` already, and the filtered ones are in `own`.
             if field is None or type(part[1]) is not str:
                 continue
             if field.at is not None and not field.roles:
@@ -106,13 +113,14 @@ class Audience:
             served.update(unlimited)
         if usual:
             yield room.connections_except(served), parts[COMMON]
-        same: dict[tuple[Part, ...], list[int]] = {}
+        # The remaining sessions share a message if they see the same parts.
+        sessions_by_parts: dict[tuple[Part, ...], list[int]] = {}
         for session, seen in special.items():
             if session in left_out:
                 continue
             more = own.get(session, placed if session in room.unlimited else ())
-            same.setdefault((*usual, *seen, *more), []).append(session)
-        for together, sessions in same.items():
+            sessions_by_parts.setdefault((*usual, *seen, *more), []).append(session)
+        for together, sessions in sessions_by_parts.items():
             if len(together) == 1:
                 yield room.connections_of(sessions), parts[together[0]]
             elif together:

@@ -37,7 +37,9 @@ class RoomValue(Struct):
     """The latest value of a name. `packed`: the value as an item of `changes`, made when first needed."""
 
     number: int
+    """Identifies its name within the room. All indexes refer to values by this number."""
     owner: int
+    """The session with which it is removed, or ROOM_OWNER."""
     key: str
     sender: str
     value: Value
@@ -99,6 +101,7 @@ class VolatileValues:
         self._by_name: dict[Name, int] = {}
         self._by_owner: dict[int, dict[Name, int]] = {}
         self._changes: dict[int, Change] = {}
+        """By number, since the last tick."""
         self._removed: dict[Name, int] = {}
         """The numbers of values that were removed since the last tick."""
         self._interest: InterestTracker[int] = InterestTracker()
@@ -207,6 +210,7 @@ class VolatileValues:
         for_all = [change.pack() for change in self._changes.values()]
         complete, self._restarted = self._restarted, False
         deliveries: list[Delivery] = []
+        # (whether the items are complete, their bytes) → (the sessions that get them, the items).
         equal: dict[tuple[bool, bytes], tuple[list[int], list[bytes]]] = {}
         concerns_all = complete or tick.common or tick.newly_placed
         affected = self._interest.sessions() if concerns_all else self._interest.due()
@@ -236,6 +240,7 @@ class VolatileValues:
             if at is not None:
                 if change.sent_to_all:
                     tick.newly_placed.append(change)
+            # Only the removal of a value that was placed throughout is left to the views.
             elif not change.removed or not change.was_placed or change.sent_to_all:
                 tick.common.append(change.pack())
                 tick.unplaced.add(number)
@@ -248,8 +253,8 @@ class VolatileValues:
         """
         seen = self._interest.take_delta(session)
         inside = self._interest.visible_keys(session)
-        others = len(inside) + len(self._values) - len(self._interest.grid)
-        if seen.had_all or len(seen.left) > others + 1:
+        complete_count = len(inside) + len(self._values) - len(self._interest.grid)
+        if seen.had_all or len(seen.left) > complete_count + 1:
             return True, [*self._all_unplaced(tick), *self._pack(inside)]
         items = [self._pack_removal(number, tick) for number in sorted(seen.left - tick.unplaced)]
         for change in tick.newly_placed:

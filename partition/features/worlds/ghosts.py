@@ -37,20 +37,27 @@ class Link(Struct, eq=False):
 
     region: Region
     is_local: bool
+    """Whether the neighbor is in this group."""
     changed: dict[str, Entry] = field(default_factory=dict)
+    """By entity ID. Like the next three fields, it collects the contents of the next message."""
     gone: list[str] = field(default_factory=list)
     handed_over: list[tuple[str, str]] = field(default_factory=list)
+    """(entity ID, its new zone)."""
     events: list[ZoneEvent] = field(default_factory=list)
     number: int = 0
+    """The number of the last message sent."""
     sent_at: float = -inf
     avatars: int = 0
     """How many of the zone's avatars and projectiles are near enough to keep the neighbor awake."""
     had_avatar: bool = False
+    """Whether the last message has told the neighbor to stay awake."""
 
     expected: tuple[int, int] = (0, 0)
-    """The stream and number of the next message from the neighbor."""
+    """The stream and number of the next message from the neighbor. No stream is 0, so (0, 0) fits none."""
     heard_at: float = inf
+    """The world time of the last accepted message, or infinity while the zone lacks these ghosts."""
     asked_at: float = -inf
+    """When a gap in the stream last made the zone ask for the whole set."""
 
 
 class LinksInReach(dict[int, tuple[Link, ...]]):
@@ -61,6 +68,7 @@ class LinksInReach(dict[int, tuple[Link, ...]]):
         self._size = cell_size
         self._reach = reach
         self._distinct: dict[tuple[Link, ...], tuple[Link, ...]] = {}
+        """Lets cells with the same links share one tuple."""
         self[NOWHERE] = ()
 
     def __missing__(self, cell: int) -> tuple[Link, ...]:
@@ -93,6 +101,7 @@ class Borders:
     def collect(self, unshared: dict[str, Entry]) -> None:
         """Move changed entries to the links of the neighbors that see them."""
         for key, entry in unshared.items():
+            # An entry with a source has been handed over, and its new zone shares it from now on.
             cell = NOWHERE if entry.source else entry.cell
             if cell != entry.shared_cell:
                 self._relink(entry, cell)
@@ -101,6 +110,7 @@ class Borders:
         unshared.clear()
 
     def _relink(self, entry: Entry, cell: int) -> None:
+        """Link an entry to the neighbors that see its new cell, and tell the others that it has left."""
         if entry.kind.is_avatar or entry.kind.flight:
             for link in self._woken[entry.shared_cell]:
                 link.avatars -= 1
@@ -159,9 +169,8 @@ class GhostExchange:
             if link.changed and not link.is_local:
                 reaches_other_group = True
             has_avatar = link.avatars > 0
-            has_news = (
-                link.changed or link.gone or link.handed_over or link.events or has_avatar > link.had_avatar
-            )
+            must_wake = has_avatar and not link.had_avatar
+            has_news = link.changed or link.gone or link.handed_over or link.events or must_wake
             if has_news or now - link.sent_at >= HEARTBEAT_S:
                 link.had_avatar = has_avatar
                 self._send(zone, borders, link, is_whole=False)

@@ -51,6 +51,7 @@ class AvatarInputs:
     ) -> None:
         self.backlog = InputBacklog(runs, core.turn)
         self.is_tick_late = False
+        """Set by `WorldTicks` while frames are overdue. Inputs then go to the backlog."""
         self._replies = replies
         self._handlers = handlers
         self._zones = zones
@@ -101,7 +102,8 @@ class AvatarInputs:
             player.waiting_move = player.lost = None
         elif frame.number > expected:
             # Acknowledging this input also covers the missing ones, which may include the last move.
-            player.lost = player.lost[0] if player.lost else expected, frame.number - 1
+            first_lost = player.lost[0] if player.lost else expected
+            player.lost = first_lost, frame.number - 1
         return self._attempt(zone, player, frame, is_json, refusal)
 
     def run_waiting_moves(self, zone: Zone) -> None:
@@ -117,6 +119,7 @@ class AvatarInputs:
 
     def _cross_areas(self, zone: Zone, player: Player, frame: InputFrame) -> None:
         """Run the handlers of the areas that the avatar has reached before an input takes effect."""
+        # The time up to which areas count: infinity for the present, and 0 for the avatar's own time.
         moves_at = {"avatar.steer": frame.render_time or inf, "avatar.walk": inf}
         self._handlers.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0), in_request=True)
         self._router.deliver_local()
@@ -141,6 +144,7 @@ class AvatarInputs:
         if frame.method in MOVES:
             player.waiting_move = (frame, is_json)
             zone.has_waiting_moves = True
+            # Take back the acknowledgement of this move, but not that of earlier inputs.
             self._zones.acknowledge(player, max(ack, frame.number - 1))
         else:
             self._runs.dropped += 1

@@ -8,6 +8,8 @@ moving a point would duplicate it.
 The points of a generated map become known chunk by chunk, as avatars come near. Until then, the entities and
 vacancies of a chunk are left alone.
 
+A point's stored name is `ZONE#KIND@X,Y`, followed by `+N` for further points of that kind on one tile.
+
 Invariant: a spawn point has at most one entity, because a vacancy ends in the entry that spawns the next.
 """
 
@@ -77,6 +79,7 @@ class Population:
         self.surveyed: dict[ChunkKey, Sequence[Spawn]] = {}
         """The generated chunks whose points are known."""
         self.awaited: set[ChunkKey] = set()
+        """The chunks near avatars that have yet to be generated or fetched."""
         self.visited_cells: set[int] = set()
         """The cells around which all chunks are surveyed or awaited."""
         self.unmatched: dict[ChunkKey | None, dict[str, int | Vacancy]] = {}
@@ -115,19 +118,21 @@ class Population:
         waiting = self._waiting
         names = []
         while self.due and self.due[0][0] <= now:
-            if not points[name := heappop(self.due)[1]].is_buried:
+            _, name = heappop(self.due)
+            if not points[name].is_buried:
                 names.append(name)
         if not waiting and len(names) <= SPAWNS_PER_TICK:
             return list(dict.fromkeys(names))  # a point that was scheduled twice gets one entity
         for name in names:
             waiting.setdefault(zone.cell_at(points[name].x, points[name].y), set()).add(name)
         avatars = zone.avatar_positions(now) or [(0.0, 0.0)]
+        # Rank the cells by a lower bound of their distance, so that the points of far ones are skipped.
         cells = []
         for cell in {*zone.watched(waiting), *islice(waiting, MAX_RANKED_CELLS)}:
             center = [(index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN)]
             avatar = min(avatars, key=partial(dist, center))
             cells.append((dist(center, avatar) - zone.cell_size, cell, avatar))
-        nearest: list[tuple[float, str, int]] = []
+        nearest: list[tuple[float, str, int]] = []  # (distance, name, cell)
         for min_distance, cell, avatar in sorted(cells):
             if len(nearest) == SPAWNS_PER_TICK and nearest[-1][0] < min_distance:
                 break
@@ -197,6 +202,7 @@ class Spawner:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _take_census(self, zone: Zone) -> Population:
+        """Build a zone's population from its map, and from its stored entities and vacancies."""
         region = zone.region
         map_name = split_place(zone.region.place)[0]
         population = Population(is_generated=zone.world.declared.maps[map_name].contents.generate is not None)
@@ -234,12 +240,14 @@ class Spawner:
         records = population.unmatched.pop(key, {})
         for point in points:
             if region.left <= point.x < region.right and region.top <= point.y < region.bottom:
-                population.points[name := f"{zone.name}#{point.name}"] = point
+                name = f"{zone.name}#{point.name}"
+                population.points[name] = point
                 if (record := records.pop(name, None)) is None:
                     heappush(population.due, (0.0, name))
                 elif isinstance(record, Vacancy):
                     population.schedule(record, self._turn.world_time)
         kinds = {kind.kind.name: kind for kind in zone.world.kinds}
+        # The remaining records belong to points that the map no longer has.
         for name, record in sorted(records.items()):
             if isinstance(record, Vacancy):
                 self._objects.delete(_vacancy_id(name), Vacancy.KIND)

@@ -34,9 +34,8 @@ def read_spawn_points(
             is_buried = tiles.floor_at(shape.center).nearest_free(x, y) is None
             if not (0 <= x < tiles.width and 0 <= y < tiles.height):
                 problems.add(f"{label}: it is outside the map; move it")
-            elif (
-                is_buried
-            ):  # no error, because a stored map must load even if an upgrade makes more of it solid
+            elif is_buried:
+                # No error, because a stored map must load even if an upgrade makes more of it solid.
                 buried.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
             offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
             fields = _fields(offered, kind.kind, label, problems)
@@ -104,6 +103,10 @@ def _by_any_name(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
 
 
 def _name(kind: str, x: float, y: float, counts: Counter[str]) -> str:
+    """Return `KIND@X,Y`, with `+N` from the second such point on, and count it in `counts`.
+
+    Entities and vacancies store this name, and `chunk_of_point` and `population` parse it.
+    """
     name = f"{kind}@{int(x)},{int(y)}"
     counts[name] += 1
     return f"{name}+{counts[name]}" if counts[name] > 1 else name

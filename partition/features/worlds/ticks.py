@@ -110,18 +110,23 @@ class WorldTicks:
         self._flights = Flights(core, zones, ghosts, messages)
         self._tracking = Tracking(core, zones)
         self._work: Iterator[Zone | None] | None = None
+        """The rest of a tick that its time slice has interrupted, or None."""
         self._due: dict[str, float] = {}
         """The next tick of each world."""
         self._rates: dict[str, float] = {}
         """The recent rate of each world, as a fraction of its `hz`."""
         self._due_thinks: deque[tuple[Zone, Entry]] = deque()
+        """The entities that wait to think. Their `think_at` is -inf, unless it has been changed since."""
         self._thinks_since = 0.0
-        """The entities that wait to think, and when none did."""
+        """The world time at which a tick last found `_due_thinks` empty."""
         self._began_at = -inf
         """When the last tick began, on the dispatcher's clock."""
         self._connect_slices = 0
+        """For how many time slices the first frames have waited; see CONNECT_SLICES."""
         self._connect_by = inf
+        """When that wait ends, or infinity until it begins."""
         self._early_ghosts_at = inf
+        """See EARLY_GHOSTS. Infinity if nothing is to be sent before the next tick."""
         self._sweep_at = 0.0
 
     def clear(self) -> None:
@@ -267,6 +272,7 @@ class WorldTicks:
         return max(self._began_at + longest_s, now + shortest_s)
 
     def _take_due_worlds(self) -> set[str]:
+        """Return the names of the worlds that must tick now, and schedule their next ticks."""
         now = self._turn.now
         names = set()
         active = {zone.world.name for zone in self._zones.awake.values()}
@@ -275,6 +281,7 @@ class WorldTicks:
             period = 1 / world.declared.hz
             if now >= due:
                 # At multiples of the period, when gateways forward the inputs and other groups tick too.
+                # The small terms keep rounding from repeating this tick, or from missing the next.
                 self._due[name] = (floor(now / period + 1e-3) + 1) * period - 1e-6
                 self._began_at = self._dispatcher.clock()
                 names.add(name)

@@ -37,8 +37,10 @@ class _Job(Struct):
     work: Background
     on_result: OnResult
     reuses_process: bool
+    """Whether it was given to an idle process, instead of a new one."""
     has_started: bool = False
     stack: str = ""
+    """Where it was shortly before its timeout, or ""."""
 
 
 class ProcessPool:
@@ -55,9 +57,14 @@ class ProcessPool:
         self._settings = settings
         self._report = report
         self._folders: set[str] = set()
+        """The code folders of the current plugins. A process runs the code of only one folder."""
         self._children: dict[Child, _Job | None] = {}
-        """The oldest process comes first and is preferred, so that surplus ones stay idle and exit."""
+        """The job of each process, or None while it is idle.
+
+        The oldest process comes first and is preferred, so that surplus ones stay idle and exit.
+        """
         self._timers: dict[Child, asyncio.TimerHandle] = {}
+        """Each process has exactly one timeout: for its start, for its job, or for being idle."""
 
     def use(self, functions: Iterable[BackgroundFunction]) -> None:
         """Keep only the processes with the code of these functions. Others finish their jobs first."""

@@ -45,6 +45,7 @@ class _Wait:
 
     binding: Binding
     deadline: float
+    """In Unix seconds. Infinity for a login that may stay in the waiting line."""
     requests: dict[int, tuple[int, bytes]]
     finished: tuple[LoginRequest, Background, Result] | None
     waited: Waited | None
@@ -75,6 +76,7 @@ class WaitingLogins:
         submit: Callable[[Background, Caller], None],
     ) -> None:
         self.waits: dict[Binding, _Wait] = {}
+        """All waits. Those in `verified` and `_timed` are here too."""
         self.verified: dict[Binding, _Wait] = {}
         """The waits whose work has finished while too many others did. Ticks continue them."""
         self._timed: dict[Binding, _Wait] = {}
@@ -235,6 +237,7 @@ class WaitingLogins:
                 return
 
     def _next_ready(self) -> _Wait | None:
+        """Return the login whose turn in the line has come, marked as such, or else a verified one."""
         binding = self._limit.next_login()
         if binding is None:
             return next(iter(self.verified.values()), None)

@@ -33,7 +33,7 @@ RESEND_S: Final = 2.0
 PASS_S: Final = 30.0
 """How long a user has to take a slot that was passed on."""
 TRANSIT_S: Final = 2.0
-"""Such a slot still counts in its former group for this long, because the new one may report later."""
+"""A slot that was passed on counts in its former group this long, as the new one may report later."""
 
 
 class StoredPlayerLimit(StoredRecord):
@@ -51,16 +51,22 @@ class PlayerLimit:
         self.limit = 0
         self.line = Line()
         self._allocation = Allocation()
+        """Divides the free slots among the groups. Only the first group uses it."""
         self._core = core
         self._turn = core.turn
         self._oid = object_id(core.first_partition, PLAYER_LIMIT_LOCAL)
         self._slots = 0
+        """How many more players this group may admit."""
         self._used_since_report = 0
+        """The players admitted since the last report, of whom its grant does not know."""
         self._reported_at = -inf
+        """The time of the last report, by which its grant also identifies it."""
         self._unanswered_since: float | None = None
+        """When the first report since the last grant was sent, or None if there is none."""
         self._passes: dict[int, float] = {}
         """When each of these users was passed a slot."""
-        self._passed_at: list[float] = []
+        self._passed_on_at: list[float] = []
+        """When players of this group have passed their slots on; see TRANSIT_S."""
         core.router.handle(SlotReport, self._on_report)
         core.router.handle(SlotGrant, self._on_grant)
         core.router.handle(PassSlot, self._on_pass)
@@ -97,7 +103,10 @@ class PlayerLimit:
     # --- logins ---
 
     def admit(self, user: int, roles: frozenset[str], *, is_next: bool) -> bool:
-        """Return whether a user may log in now, and take a slot if they need one."""
+        """Return whether a user may log in now, and take a slot if they need one.
+
+        `is_next` means that the login has waited in the line, and that its turn has come.
+        """
         if STAFF_ROLE not in roles and not self._has_slot(user):
             if self.line.waiters and not is_next:
                 return False
@@ -135,7 +144,7 @@ class PlayerLimit:
         self._core.router.send_volatile(user, PassSlot(user))
         # A player who keeps switching users must not hold many slots.
         if self._turn.now - ended.logged_in >= TRANSIT_S:
-            self._passed_at.append(self._turn.now)
+            self._passed_on_at.append(self._turn.now)
 
     def roles_changed(self, user: int) -> None:
         """Admit a waiting user who has become staff."""
@@ -167,6 +176,7 @@ class PlayerLimit:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Send the report and the grants that are due."""
+        # A report is also due if the clock has been set back to before the last one.
         if self.limit and not self._reported_at <= self._turn.now < self._next_report():
             self._report()
         self._answer_reports()
@@ -176,8 +186,8 @@ class PlayerLimit:
         now = self._turn.now
         self.line.expire(now)
         self._passes = {user: at for user, at in self._passes.items() if abs(now - at) < PASS_S}
-        self._passed_at = [at for at in self._passed_at if abs(now - at) < TRANSIT_S]
-        players = core.sessions.players + len(self._passes) + len(self._passed_at)
+        self._passed_on_at = [at for at in self._passed_on_at if abs(now - at) < TRANSIT_S]
+        players = core.sessions.players + len(self._passes) + len(self._passed_on_at)
         if self._unanswered_since is None:
             self._unanswered_since = now
         elif abs(now - self._unanswered_since) >= SILENT_S:

@@ -45,6 +45,7 @@ MAX_WAIT_S: Final = 0.5
 """How long hits can wait for chunks, and for the ghosts of a zone that was asleep."""
 
 Bounds: TypeAlias = tuple[int, int, int, int]
+"""Left, top, right and bottom. The last two are exclusive."""
 
 
 class Flight(Struct, eq=False, gc=False):
@@ -55,13 +56,15 @@ class Flight(Struct, eq=False, gc=False):
     entry: Entry
     course: Route
     checked_until: float
+    """The world time up to which its path has been tested for targets."""
     cover: Bounds
     """The tiles of its shooter."""
     in_open_from: float
-    """When it leaves those tiles, if its shooter blocks them."""
+    """When it leaves `cover`, or -inf if it has not started inside something opaque."""
     end: float
+    """When it reaches its target, the next wall or the end of its range, as far as is known."""
     wall: Point | None = None
-    """The tile at which it ends."""
+    """The first wall on the rest of its course, if there is one."""
     ticks: int = 0
     has_ended: bool = False
 
@@ -181,6 +184,7 @@ class Flights:
     def _send(
         self, flight: Flight, to: Region, target: str, method: Method | None, arguments: Message
     ) -> None:
+        """Send a hit to the entity `target`, or with "" to a wall, if the projectile has such a handler."""
         if method is not None:
             start = flight.start
             entry = flight.entry
@@ -218,7 +222,7 @@ def _find_wall(flight: Flight, tiles: TileMap) -> None:
 
 
 def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tuple[float, Entry | None]:
-    """Return the first entity that a projectile has hit since it was last checked, and when."""
+    """Return the time and entity of a projectile's first hit since its last check, or (inf, None)."""
     course = flight.course
     launch = flight.start.launch
     radius = flight.kind.declared.radius

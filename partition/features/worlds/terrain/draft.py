@@ -48,7 +48,9 @@ class TileDraft(Struct, eq=False):
     _core: Core
     _context: RunContext
     needed: Blocked | None = None
+    """What has blocked the handler. `write` raises it again, in case the handler has caught it."""
     opened: list[Terrain] = field(default_factory=list)
+    """The terrains whose `draft` is this one."""
     used: dict[tuple[Terrain, ChunkKey], None] = field(default_factory=dict)
     """The chunks of the single tiles that the handler has read or set."""
     paths: list[tuple[Terrain, tuple[float, ...]]] = field(default_factory=list)
@@ -58,6 +60,7 @@ class TileDraft(Struct, eq=False):
     _blockers: dict[tuple[Terrain, ChunkKey], dict[int, Blocker]] = field(default_factory=dict)
     """All listed entities of the same chunks."""
     _painted: list[tuple[Terrain, int, int]] = field(default_factory=list)
+    """The columns and rows of the tiles that `close` must restore."""
 
     def require(self, terrain: Terrain, key: ChunkKey) -> ChunkTiles:
         """Return a chunk on which the handler's result depends, or make the handler wait for it."""
@@ -124,6 +127,7 @@ class TileDraft(Struct, eq=False):
         return cached_blockers(terrain.loaded[key].data.blockers)
 
     def _edit(self, terrain: Terrain, key: ChunkKey) -> Changes:
+        """Return a chunk's changes for editing: by layer, each tile's ID, or None if it is unchanged."""
         self.used[terrain, key] = None
         self._check_size()
         if (terrain, key) not in self._changes:

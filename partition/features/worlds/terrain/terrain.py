@@ -3,6 +3,9 @@
 Queries run on the same grids as those of a fixed map. Each first loads the chunks that it can reach. A chunk
 that is not available yet is solid, so nobody walks through a wall that the group has yet to hear of.
 
+A chunk has 32 × 32 tiles (CHUNK_TILES), so `>> 5` gives the chunk of a column or row, and `& 31` the offset
+within that chunk.
+
 The time limit can interrupt a handler at any step of a load, so a chunk is registered last.
 """
 
@@ -55,6 +58,7 @@ cached_blockers: Final = lru_cache(16)(read_blockers)
 """Like `read_blockers`, for callers that do not change the result."""
 
 _UNKNOWN: Final = b"\xff" * CHUNK_AREA
+"""The flags of a chunk that is not available: every tile is solid and opaque."""
 
 
 class LoadedChunk(Struct, frozen=True):
@@ -75,6 +79,7 @@ class Terrain(TileMap):
     def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
         from connserver.world.maps.pathfinding import Pathfinder
 
+        # Start as a shallow copy of the declared map, and then replace its grids.
         vars(self).update(vars(in_tiles(world.declared.map_of(place))))
         area = self.width * self.height
         self._cells = [bytearray(area) if area <= SMALL_MAP_AREA else mmap(-1, area) for _ in range(2)]
@@ -94,7 +99,9 @@ class Terrain(TileMap):
         """Rises with each new snapshot of a chunk."""
         self.loaded: dict[ChunkKey, LoadedChunk] = {}
         self._snapshots: dict[ChunkKey, ChunkTiles] = {}
+        """The committed tiles of each loaded chunk, including the flags of blocking entities."""
         self._unknown: set[ChunkKey] = set()
+        """The chunks that are painted as _UNKNOWN."""
         self._loaded_spans: set[tuple[int, int, int, int]] = set()
         """Rectangles of chunks that are known to be loaded, so that most queries need one lookup."""
 
@@ -321,7 +328,7 @@ class Terrain(TileMap):
             if (column - 1, row - 1, column + 1, row + 1) not in self._loaded_spans:
                 self._load_line(x0, y0, x0, y0, CHUNK_TILES)
                 self._load_line(x0, y0, x1, y1, 0)
-        elif abs(x1 - x0) <= max_distance >= abs(y1 - y0):
+        elif abs(x1 - x0) <= max_distance and abs(y1 - y0) <= max_distance:
             self._load_line(x0, y0, x1, y1, DETOUR_REACH)
         path = self._pathfinder.find(x0, y0, x1, y1, max_distance)
         if path is not None and self.draft is not None:

@@ -49,7 +49,10 @@ class Terrains:
         self.late: dict[tuple[Terrain, ChunkKey], float] = {}
         """For the `changes` that have come from other groups, since when they have applied there."""
         self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes, int]] = {}
-        """Until routes are repaired: when a chunk changed, its former and new flags, and the version."""
+        """Until routes are repaired: when a chunk changed, its former and new flags, and the version.
+
+        The former flags are None if the chunk has just become known. The version is `Terrain.version`.
+        """
         self._core = core
         self._dispatcher = core.dispatcher
         self._chunks: dict[int, tuple[Terrain, ChunkKey]] = {}
@@ -122,6 +125,8 @@ class Terrains:
             self.blockers.restore(oid, ChunkName(terrain.world.name, terrain.place, *key))
         rule = terrain.contents.tile_flags
         changes = {}
+        # The base is the chunk without its changes. It comes from the loaded chunk if that still fits, or
+        # else from the stored ground, or else from the map's file or generator.
         base = former.base if former is not None and former.data.ground == data.ground else None
         try:
             if base is None and data.ground:
@@ -138,6 +143,7 @@ class Terrains:
             return None
         if not data.ground and terrain.contents.generate is not None:
             self.keeper.note_generated(terrain, key)
+        # If the map has grown since the ground was stored, fill in the tiles that were beyond its edge.
         missing = () if former is not None and base is former.base else compress(count(), base.outside)
         if any(terrain._contains(*tile_of(key, index)) for index in missing):
             if (grown := self.unchanged(terrain, key, wait=wait)) is None:
@@ -158,6 +164,7 @@ class Terrains:
         return self.generation.tiles(terrain, key, wait=wait)
 
     def _reload(self, oid: int, since: float) -> None:
+        """Follow the change of a stored chunk. `since` is when it took effect, or 0 if just now."""
         if oid in self._chunks:
             terrain, key = self._chunks[oid]
             if (chunk := self.load(terrain, key)) is not terrain.loaded.get(key):
@@ -178,8 +185,8 @@ class Terrains:
             return
         self._unload_at = now + UNLOAD_INTERVAL_S
         needed: dict[Terrain, set[ChunkKey]] = {}
-        for place, key in with_routes:
-            needed.setdefault(place, set()).add(key)
+        for route_terrain, key in with_routes:
+            needed.setdefault(route_terrain, set()).add(key)
         for zone in zones:
             if (terrain := self.loaded.get((zone.world.name, zone.region.place))) is not None:
                 keys = needed.setdefault(terrain, set())

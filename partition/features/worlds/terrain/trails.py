@@ -7,7 +7,7 @@ whose trail has entered the tile since then is put back, however many routes it 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import pairwise
 from math import dist, inf
 from typing import Final, TypeAlias
@@ -21,6 +21,7 @@ from partition.features.worlds.zone import ROUNDING_TILES
 from partition.messages.world_operations import Stretch
 
 Trail: TypeAlias = deque[Stretch]
+"""The walked parts of the former routes of an entity, oldest first."""
 
 MAX_STRETCHES: Final = 512
 RECENT_S: Final = 5.0
@@ -42,19 +43,25 @@ def since(trail: Iterable[Stretch], time: float) -> Iterator[Stretch]:
     return (Stretch(each.route, max(each.since, time), each.until) for each in trail if each.until > time)
 
 
-def before_tiles(trail: Iterable[Stretch], closed: Iterable[Tile], tiles: TileMap) -> Point | None:
-    """Return the point just before a trail first enters one of the tiles, if it does on their floor."""
-    n = tiles.resolution
+def before_tiles(trail: Iterable[Stretch], closed: Collection[Tile], tiles: TileMap) -> Point | None:
+    """Return the point just before a trail first enters a `closed` tile on its own floor, or None.
+
+    `closed` has the column and row of each new wall. Routes and `tiles` are in world units, each of which is
+    `tiles.resolution` tiles long.
+    """
+    resolution = tiles.resolution
     for stretch in trail:
         route = read_route(stretch.route)
         for begin, end in pairwise(corner_times(route, stretch.since, stretch.until)):
             start, goal = route.position(begin), route.position(end)
-            entries = ((_entry(start, goal, tile, n), tile) for tile in closed)
+            entries = ((_entry(start, goal, tile, resolution), tile) for tile in closed)
             for fraction, (column, row) in sorted(entry for entry in entries if entry[0] <= 1.0):
                 time = begin + fraction * (end - begin)
                 floor = tiles.floor_at(route.position(time))
-                if floor is tiles or not floor.is_free((column + 0.5) / n, (row + 0.5) / n):
-                    return _just_before(route, time, n)
+                is_flat = floor is tiles  # `floor_at` returns the map itself if it has no floors
+                # `closed` does not say on which floor a wall is, so it may be above or below the entity.
+                if is_flat or not floor.is_free((column + 0.5) / resolution, (row + 0.5) / resolution):
+                    return _just_before(route, time, resolution)
     return None
 
 
@@ -72,7 +79,11 @@ def _just_before(route: Route, time: float, resolution: int) -> Point:
 
 
 def _entry(start: Point, goal: Point, tile: Tile, resolution: int) -> float:
-    """Return the fraction of a line at which it is first in a tile, or infinity."""
+    """Return the fraction of a line at which it is first in a tile, or infinity.
+
+    A fraction above 1 lies beyond `goal`. This is the slab method: each axis narrows the range of fractions,
+    `first` to `last`, in which the line is between the edges of the tile.
+    """
     first, last = 0.0, inf
     for origin, end, index in zip(start, goal, tile, strict=True):
         low, high = index / resolution - origin, (index + 1) / resolution - origin

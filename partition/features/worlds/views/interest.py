@@ -56,11 +56,13 @@ class VisibleEntities(Visible):
         self.entries: list[Entry] = []
         self.columns: list[int] = []
         self.rows: list[int] = []
+        """With `columns`, each entity's cell, as indexes into `from_row` and `from_column`."""
         self.paths: list[bytes] = []
         """The packed items for a frame's `gone`."""
         self.changes: deque[int] = deque(maxlen=RECENT_TICKS)
         """For each recent tick, the mask of the items that have changed."""
         self.ticks = 0
+        """How often `update` has run."""
         self._cells: list[int] = []
         self._free: list[int] = []
         """A heap, because low slots keep the masks short."""
@@ -94,6 +96,7 @@ class VisibleEntities(Visible):
         self.ticks += 1
 
     def _add(self, entry: Entry) -> int:
+        # The packed list ["near", ID].
         path = b"\x92\xa4near" + entry.packed_id
         if self._free:
             slot = heappop(self._free)
@@ -116,6 +119,7 @@ class VisibleEvents(Visible):
         super().__init__(len(entities.from_row))
         self.events = zone.events[::-1]
         self.with_radius = 0
+        """The mask of the events that reach only the players within their radius."""
         for slot, event in enumerate(self.events):
             self.items.append(event.data)
             self._toggle(1 << slot, zone.cell_at(event.x, event.y))

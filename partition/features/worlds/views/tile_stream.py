@@ -49,11 +49,13 @@ MAX_SINGLE_TILES: Final = 128
 """A chunk with more changes in one tick is sent whole, which is smaller."""
 
 Window: TypeAlias = tuple[int, int, int, int]
+"""The keys of the top left and bottom right chunks, both included. (0, 0, -1, -1) is empty."""
 
 _SOLID_DIGITS: Final = [
     bytes(ord("1" if flags >> floor * FLOOR_BITS & SOLID else "0") for flags in range(256))
     for floor in range(MAX_EDITABLE_FLOORS)
 ]
+"""For each floor, a `bytes.translate` table from the flags of a tile to "1" if it is solid, or "0"."""
 
 _pack = reusable_packer()
 
@@ -66,6 +68,7 @@ class ClientTiles(Struct):
     """The center of the window."""
     window: Window = (0, 0, -1, -1)
     keys: list[ChunkKey] = []
+    """The chunks in the window."""
     missing: list[ChunkKey] = []
     """The chunks to be sent whole, in this order."""
     chunks_paid_at: float = -inf
@@ -86,6 +89,7 @@ class _Snapshot:
         from connserver.world.maps.layers import run_lengths  # which needs the `world` extra
 
         digits = b"".join(map(self.tiles.flags.translate, _SOLID_DIGITS[: self._floors]))
+        # One integer for each row of each floor, whose lowest bit is the leftmost tile.
         solid = [int(digits[at : at + CHUNK_TILES][::-1], 2) for at in range(0, len(digits), CHUNK_TILES)]
         return _pack([self._left, self._top, CHUNK_TILES, solid, list(map(run_lengths, self.tiles.layers))])
 
@@ -111,6 +115,7 @@ class TileStream:
         """The chunks in the players' windows. None is one that has yet to be generated or fetched."""
         self._former: dict[ChunkKey, _Snapshot | None] = former._snapshots if former else {}
         self._patches: dict[ChunkKey, list[bytes]] = {}
+        """The packed changes of each chunk since the previous tick."""
         self._changes: dict[Window, tuple[int, bytes]] = {}
         """The number of patches, and their concatenation."""
 
@@ -128,26 +133,27 @@ class TileStream:
         if abs(x - client.x) > HYSTERESIS_TILES or abs(y - client.y) > HYSTERESIS_TILES:
             fields = self._move_window(client, x, y)
 
-        number, patches = self._changes.get(client.window) or self._find_changes(client)
-        if number and client.changes_paid_at > now:
+        patch_count, patches = self._changes.get(client.window) or self._find_changes(client)
+        if patch_count and client.changes_paid_at > now:
+            # The budget for changes is used up, so the changed chunks are sent whole later.
             client.missing += [
                 key for key in client.keys if self._patches.get(key) and key not in client.missing
             ]
-            number = 0
+            patch_count = 0
             patches = b""
-        elif number:
+        elif patch_count:
             client.changes_paid_at = self._charge(client.changes_paid_at, patches, CHANGES_PART)
         if client.missing:
             chunks = self._take_missing(client, player.credit - player.debt - len(patches))
-            number = number + len(chunks)
+            patch_count = patch_count + len(chunks)
             patches = patches + b"".join(chunks)
-        if not number:
+        if not patch_count:
             return fields
         if player.debt:  # tiles can add to it faster than frames repay it, so they displace some rows
             repaid = min(player.debt, len(patches), max(player.credit, 0) * 2 // 3)
             player.credit = player.credit - repaid
             player.debt = player.debt - repaid
-        return *fields, b"\xa5tiles" + array_header(number) + patches
+        return *fields, b"\xa5tiles" + array_header(patch_count) + patches
 
     def _move_window(self, client: ClientTiles, x: float, y: float) -> tuple[bytes, ...]:
         reach = REACH_SIGHTS * self._terrain.world.declared.sight + REACH_TILES
@@ -174,6 +180,7 @@ class TileStream:
         return changes
 
     def _compare(self, key: ChunkKey) -> None:
+        """Take this tick's snapshot of a chunk, and note its patches if it has changed."""
         former = self._snapshots[key] = self._former.get(key)
         tiles = self._terrain.chunk_at(key)
         if tiles is not None and (former is None or tiles is not former.tiles):
@@ -196,6 +203,7 @@ class TileStream:
         return chunks
 
     def _charge(self, paid_at: float, data: bytes, part: float) -> float:
+        """Return the new `paid_at` after sending `data`. Earlier debt is not carried over."""
         now = self._now  # `min` and `max` are several times slower
         if paid_at > now:
             since = now

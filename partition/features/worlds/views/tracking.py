@@ -71,9 +71,13 @@ class Tracking:
         self._turn = core.turn
         self._address = object_id(core.first_partition, 0)
         self._targets: dict[int, _Target] = {}
+        """By entity ID. `Sighting(oid, oid)` has no position, and makes the next poll ask at home."""
         self._changed: dict[str, _Tracker] = {}
+        """The trackers that are new or have other targets since the last `update`."""
         self._moved: set[int] = set()
+        """The targets whose positions have changed since the last `update`."""
         self._polled_in = 0
+        """The number of the POLL_INTERVAL_S of world time in which the last poll was sent."""
         zones.tracker_changed.connect(self._add)
         core.router.handle(LocateEntities, self._on_locate)
         core.router.handle(Sightings, self._on_sightings)
@@ -135,6 +139,10 @@ class Tracking:
                 target.unanswered = 0
 
     def _ask(self, by: int, wanted: Iterable[tuple[int, int]], hops: int) -> None:
+        """Poll for pairs of an entity and its presumed body. The answers go to the address `by`.
+
+        `hops` counts the messages of this poll so far, including this one.
+        """
         by_group: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
         for entity, body in wanted:
             by_group[self._router.groups.of(body)].append((entity, body))
