@@ -120,7 +120,7 @@ class Reader:
                 self.faulty.update(section + name for name in nearest(key, names))
 
     def _value(self, hint: Any, value: Any) -> Any:
-        """Convert a value to the type of an annotation, or raise Unusable."""
+        """Convert a value to the type of an annotation, or raise InvalidValue."""
         rules: tuple[Any, ...] = ()
         if get_origin(hint) is Annotated:
             hint, *extra = get_args(hint)

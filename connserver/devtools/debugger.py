@@ -96,10 +96,11 @@ class Debugger:
         self._primaries: dict[int, _Primary] = {}
         self._servers: list[asyncio.Server | StreamServer] = []
         self._connections: dict[asyncio.Task[None], StreamWriter] = {}
-        self._terminal = asyncio.Lock()
-        self._prompt: StreamWriter | None = None
-        self._skip_reasons: set[str] = set()
-        self._is_reloading = self._has_quit = False
+        self._terminal = asyncio.Lock()  # held by the one worker that has the pdb prompt
+        self._prompt: StreamWriter | None = None  # that worker's connection
+        self._skip_reasons: set[str] = set()  # those that have been reported
+        self._is_reloading = False
+        self._has_quit = False  # `breakpoint()` is skipped silently until the next reload
 
     async def start(self, path: str) -> None:
         """Accept workers on this local socket."""
@@ -164,6 +165,7 @@ class Debugger:
         task.add_done_callback(self._connections.pop)
 
     async def _serve_worker(self, reader: StreamReader, writer: StreamWriter) -> None:
+        """Answer a worker. At a breakpoint, an empty line lets it stop, and a disconnect resumes it."""
         line = await reader.readline()
         if line.startswith(PRIMARY):
             group = int(line.removeprefix(PRIMARY))
@@ -181,6 +183,7 @@ class Debugger:
                     await self._relay_prompt(reader, writer)
 
     def _may_prompt(self) -> bool:
+        """Whether a worker may stop in pdb now. Each reason against it is reported once."""
         if not self.is_up:
             reason = "the game was still starting"
         elif not self._has_terminal():

@@ -121,8 +121,12 @@ class Reloader:
         self._rollback_candidates: Sequence[str] = ()
         """The plugins in which the last reload made data invisible."""
         self._retry: asyncio.Future[None] | None = None
-        """Applies the last save once the workers are back, or after FORCE_WORD."""
+        """Applies the last save once the workers are back, or after FORCE_WORD.
+
+        A waiting retry ends by itself once it is no longer the task in this attribute.
+        """
         self._rollback: asyncio.Future[None] | None = None
+        """Only keeps the task from being garbage-collected."""
         self._refused: tuple[Snapshot, str] | None = None
         """The files and the plugin that FORCE_WORD consents to."""
 
@@ -231,6 +235,8 @@ class Reloader:
         """Sync and report the result, unless a file is saved in the meantime.
 
         That save may be only half written, and `run` reloads and reports it when it is complete.
+
+        `files` is the snapshot to load, and `forced` names the plugins whose harm the developer has accepted.
         """
         try:
             async with self._reload_lock:

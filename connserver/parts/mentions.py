@@ -89,7 +89,7 @@ class Mentions(Part):
         holders: dict[str, str] = {}  # object ID: class name, oldest first
         lasting: list[str] = []  # the IDs of the holders that outlast an erasure
         incomplete: list[str] = []  # class names of dropped entries
-        copied: list[str] = []  # the profile last copied to all of these holders
+        copied: list[str] = []  # [name, picture] as last copied to all holders; empty after a registration
         added_at: float = 0.0  # when a holder last registered
 
         def remove(self, holder: str) -> None:
@@ -110,10 +110,10 @@ class Mentions(Part):
     class Eraser(TimerOwner):
         """Makes the calls of erasures and receives their results, which a deleted user cannot."""
 
-        has_backfilled: bool = False
+        has_backfilled: bool = False  # whether a backfill has ever begun
         backfill_sweeps: int = 0  # the number of sweeps that are still running
-        backfilled_at: float = 0.0
-        retries: int = 0
+        backfilled_at: float = 0.0  # when a sweep last ended
+        retries: int = 0  # the backfills that failures have caused; never reset
         is_retry_due: bool = False
 
     def __init__(self, plugin: Plugin, name: str) -> None:

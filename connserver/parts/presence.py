@@ -85,7 +85,7 @@ class Presence(Part):
         owner: str
         friends: list[Friend] = []  # copied for each object
         requests: list[str] = []  # login names, the oldest first
-        notices: int = 0
+        notices: int = 0  # the changes to `requests` that others have caused since `notices_since`
         notices_since: float = 0.0
 
         def friend_names(self) -> list[str]:
@@ -290,6 +290,7 @@ class Presence(Part):
         return False
 
     def _status_for(self, ctx: Context, me: Object, name: str) -> bool | None:
+        """Return whether `me` is online, or None if `name` is not in their list and must not know."""
         return ctx._is_present(me) if self._find(ctx, me, name) else None
 
     @part.internal("send-status")
@@ -321,6 +322,7 @@ class Presence(Part):
 
     @part.internal("note")
     def _receive_status(self, ctx: Context, me: Object, friend: str, online: bool | None) -> None:
+        """Note the status of `friend`. None means that `me` is not in that user's list."""
         entry = self._find(ctx, me, friend)
         if entry is None:
             if online is None:
@@ -356,6 +358,7 @@ class Presence(Part):
                     self._send_status(ctx, me, name, online)
 
     def _mutual_friends(self, ctx: Context, me: Object) -> dict[str, bool]:
+        """Return whether the list shows each mutual friend as online, by login name."""
         return {each["name"]: each["online"] for each in self._friends(ctx, me) if each["online"] is not None}
 
     # --- roll calls ---
@@ -405,6 +408,7 @@ class Presence(Part):
 
     @part.internal("greeted")
     def _on_greeted(self, ctx: Context, me: Object, result: Result, name: str, online: bool) -> None:
+        """Handle the answer of the friend `name`. `online` is the status of `me` that the greeting had."""
         listed = self._stop_awaiting(ctx, me.named, name)
         if result.error == "not_found":
             self._on_status_sent(ctx, me, result, name, online)

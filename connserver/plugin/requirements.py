@@ -27,9 +27,11 @@ SERVER: Final = "connserver"
 INSTALL_THEM: Final = "run `cs-cluster install` on every machine"
 
 _INCLUDE: Final = re.compile(r"(?:-(r|c)|--(r)equirement|--(c)onstraint)[ =]*(?!.*://)(.+)")
+"""`-r FILE` or `-c FILE`, but no URL. One of the groups 1 to 3 has the letter, and group 4 the path."""
 _FOR_PIP: Final = re.compile(r"^[-.]|[/\\]|\$\{|^file:|\.(whl|zip|tar|tgz)\b")
 """An option, a path, a URL or a variable, which pip judges."""
 _SERVER_LOCATION: Final = re.compile(rf"\b{SERVER}(\.git|-\d[^/]*)?/?([@#\[].*)?$", re.IGNORECASE)
+"""A path or URL of ConnServer's own directory, repository or package."""
 
 
 class Requirements:
@@ -44,7 +46,7 @@ class Requirements:
         self.lines: list[str] = []
         self.problems: list[str] = []
         self.is_checkable = True
-        self.named: list[tuple[Path, Requirement]] = []
+        self.named: list[tuple[Path, Requirement]] = []  # those that `unmet` checks, each with its file
         for folder in folders:
             files = (folder / "requirements.txt", folder / "pyproject.toml")
             if file := next(filter(os.path.isfile, files), None):  # unlike Path's, it never raises
@@ -81,6 +83,7 @@ class Requirements:
             elif "r" in include.groups()[:3]:
                 self._read(file.parent / include[4])
             else:
+                # A file of constraints is left to pip.
                 self.files.append((file.parent / include[4]).resolve())
                 self.lines.append(f"-c {shlex.quote(str(self.files[-1]))}")
                 self.is_checkable = False

@@ -26,9 +26,11 @@ class Constraint(Struct, frozen=True):
     """A condition on the values of some `classes`. It has no `test` if the server cannot enforce it."""
 
     requirement: str
+    """What follows "must" in an error. Without a `test`, it names the ignored mark for a warning instead."""
     test: Callable[[Any], Any] | None = None
     classes: tuple[type, ...] = (object,)
     limits_length: bool = False
+    """Whether it is a `max_length`."""
 
     def allows(self, value: Any) -> bool:
         """Whether a value meets the condition."""
@@ -47,6 +49,7 @@ def _matches(text: str, pattern: str | re.Pattern[str]) -> bool:
 
 
 def _digits(number: Decimal) -> tuple[int, int]:
+    """Count the digits before and after the point, without leading and trailing zeros."""
     whole, _, fraction = f"{number:f}".partition(".")
     return len(whole.lstrip("-0")), len(fraction.rstrip("0"))
 
@@ -55,6 +58,7 @@ def _is_multiple(number: Any, step: Any) -> bool:
     return not Fraction(str(number)) % Fraction(str(step))  # as written, so that 0.3 is a multiple of 0.1
 
 
+# For each option: its requirement, its `test(value, limit)`, and the classes that it applies to.
 _RULES: Final[dict[str, tuple[str, Callable[[Any, Any], bool], tuple[type, ...]]]] = {
     "gt": ("be greater than {}", operator.gt, _ORDERED),
     "ge": ("be at least {}", operator.ge, _ORDERED),
@@ -69,8 +73,10 @@ _RULES: Final[dict[str, tuple[str, Callable[[Any, Any], bool], tuple[type, ...]]
     "pattern": ("match {}", _matches, (str,)),
 }
 _SATISFIED: Final = frozenset({"allow_inf_nan", "fail_fast"})
+"""Options that need neither a test nor a warning."""
 _DOCUMENTATION: Final = frozenset({"Doc", "DocInfo", "Unit", "deprecated", "Examples", "WithJsonSchema"})
 _FIELD_OPTIONS: Final = ("alias", "validation_alias", "serialization_alias", "exclude", "frozen")
+"""Options of `pydantic.Field` that the server ignores, with a warning."""
 
 
 def _library(mark: object) -> str:
@@ -84,6 +90,7 @@ def is_pydantic_field(value: object) -> bool:
 
 def with_field(annotation: Any, field: Any) -> Any:
     """Add the constraints of a `pydantic.Field(…)` that is written as a default."""
+    # `Annotated` needs at least one mark. `read_constraints` skips the None.
     return Annotated[(annotation, None, *_from_field(field))]
 
 
@@ -130,6 +137,7 @@ def _from_mark(mark: Any, name: str) -> Iterator[Constraint]:
 
 def _from_options(options: dict[str, Any]) -> Iterator[Constraint]:
     for option, limit in options.items():
+        # False turns an option off, except that `tz=False` demands a value without a time zone.
         if limit is not None and option not in _SATISFIED and (limit is not False or option == "tz"):
             yield _constraint(option, limit)
     digits, places = options.get("max_digits"), options.get("decimal_places")

@@ -40,7 +40,10 @@ def to_hundredths(coordinate: float) -> int:
 
 
 def round_within_tile(coordinate: float, resolution: int) -> float:
-    """Round to the nearest hundredth. Rounding down would pull a player who keeps turning to one side."""
+    """Round to the nearest hundredth. Rounding down would pull a player who keeps turning to one side.
+
+    `resolution` is the number of tiles per unit of `coordinate`. It never rounds up onto the edge of a tile.
+    """
     units = to_units(coordinate)
     rounds_up = coordinate * PRECISION - units >= 0.5 and (units + 1) * resolution % PRECISION != 0
     return (units + rounds_up) / PRECISION
@@ -57,6 +60,7 @@ class Route:
         speed = self.speed = numbers[1] / PRECISION
         x, y = self.origin = numbers[2] / PRECISION, numbers[3] / PRECISION
         legs = []
+        # The further points follow the start, the speed and the origin. Without a speed, there are no legs.
         index, count = 4, len(numbers) if speed else 0
         while index < count:
             next_x, next_y = numbers[index] / PRECISION, numbers[index + 1] / PRECISION
@@ -117,6 +121,8 @@ class Route:
         """Return when the route leaves a rectangle in which it is `now`, or infinity if it never does."""
         for end, x, y, velocity_x, velocity_y in self._legs:
             if end > now and not (left <= x < right and top <= y < bottom):
+                # The seconds between crossing the edge ahead and the end of the leg; negative if it is not
+                # crossed.
                 beyond_x = (x - (right if velocity_x > 0 else left)) / velocity_x if velocity_x else 0.0
                 beyond_y = (y - (bottom if velocity_y > 0 else top)) / velocity_y if velocity_y else 0.0
                 return end - max(beyond_x, beyond_y, 0.0)
@@ -159,6 +165,7 @@ class ElevatedRoute(Route):
 
 def new_route(numbers: Sequence[Any]) -> Route:
     """Return the route for an unpacked one."""
+    # Only the final list of elevations makes the length odd.
     return ElevatedRoute(numbers, b"") if len(numbers) & 1 else Route(numbers, b"")
 
 
@@ -204,6 +211,7 @@ def pack_elevated_route(
     start: float, speed: float, points: Sequence[float], profile: Sequence[tuple[float, float]]
 ) -> bytes:
     """Like `pack_route`, with the `ElevatedRoute.profile`."""
+    # The first distance is always 0, and is left out.
     elevations = [round(number * PRECISION) for sample in profile for number in sample][1:]
     numbers = [round(start * 1000), round(speed * PRECISION), *map(to_units, points), elevations]
     return _routes.add(ElevatedRoute(numbers, _pack(numbers))).data

@@ -41,7 +41,10 @@ def difference(old: Message, new: Message, *, splice: bool = True) -> Message:
 def _changed(
     old: Any, new: Any, path: tuple[str, ...], gone: list[Value], splices: list[Value] | None
 ) -> Message:
-    """Return the new values of one map. Deletions are appended to `gone` and list edits to `splices`."""
+    """Return the new values of one map. Deletions are appended to `gone` and list edits to `splices`.
+
+    `splices` is None if lists are replaced whole and the order of keys is ignored.
+    """
     changed: Message = {}
     for name in old:
         if name not in new:
@@ -57,6 +60,7 @@ def _changed(
         elif cls is not type(before):
             changed[name] = value
         elif cls is dict:
+            # A key that has moved is deleted and set again, which puts it at the end of the map.
             if splices is not None and (moved := before.keys() & appended_keys(before, value)):
                 gone += [[*path, name, key] for key in before if key in moved]
                 before = {key: item for key, item in before.items() if key not in moved}
@@ -79,6 +83,7 @@ def appended_keys(old: Message, new: Message) -> list[str]:
     old_keys, keys = list(old), list(new)
     if keys[: len(old_keys)] == old_keys:
         return keys[len(old_keys) :]
+    # `in` consumes the iterator up to its match, so each key is searched only after the one before it.
     remaining = iter(old_keys)
     return list(dropwhile(lambda key: key in remaining, keys))
 
@@ -104,12 +109,14 @@ class MergedDelta:
     """Merges consecutive deltas into one. None of them may contain `splice`."""
 
     def __init__(self) -> None:
-        self._gone: dict[tuple[str, ...], None] = {}
+        self._gone: dict[tuple[str, ...], None] = {}  # an ordered set of paths
         self._set: Message = {}
 
     def add(self, change: Message) -> None:
         """Merge the next delta, without modifying it."""
         self._gone |= {tuple(map(str, path)): None for path in _lists(change.get("gone"))}
+        # If a map became a scalar and then a map again, its path is added to `_gone`. Otherwise the client
+        # would merge the new map into its old one.
         apply(self._set, change, self._gone)
 
     @property

@@ -27,6 +27,12 @@ from connserver.protocol.staircases import (
 COMPONENTS: Final = range(-HEADING_SCALE, HEADING_SCALE + 1)
 _SPARE_TILES: Final = 2
 """At its first step, a walk's budget grows by this and by half, because straightening shortens the route."""
+_ALONG_X: Final = 1
+_ALONG_Y: Final = 2
+_SLANTED: Final = _ALONG_X + _ALONG_Y
+"""The axes along which a leg moves."""
+_JUST_ENTERED: Final = 92
+"""A point that is further than this from the next row or column has only just entered its own."""
 
 
 def slide_on(is_free: IsFree, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
@@ -66,19 +72,26 @@ def heading_reach(distance: float) -> float:
 
 
 def _walk(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> tuple[list[Pair], list[int]]:
-    """Go from tile to tile. Returns the points, and the indexes of those at the outer corners of steps."""
+    """Go from tile to tile. Returns the points, and the indexes of those at the outer corners of steps.
+
+    Moving one hundredth of a tile along an axis costs 1000 of `budget`. For each axis, `exit_*` is the
+    distance into the next tile, and `room_*` is how much of that can be walked. Both are 0 if the direction
+    lacks that axis. `wall_*` says that the next tile is solid, and `closed_*` that it must not be entered,
+    because of that wall or a corner.
+    """
     sign_x, sign_y, size_x, size_y = (dx > 0) - (dx < 0), (dy > 0) - (dy < 0), abs(dx), abs(dy)
     longer = size_x if size_x > size_y else size_y
+    # The cost of a slanted move by one hundredth along the longer axis.
     slanted_cost = longer and ceil(1000 * sqrt(dx * dx + dy * dy) / longer)
     # Of the way into the next tile, this much is not taken if it is a wall, to stop 0.25 tiles before it.
     gap_x, gap_y = 25 if dx > 0 else 26, 25 if dy > 0 else 26
     is_shallow_x, is_shallow_y = 3 * size_y < size_x, 3 * size_x < size_y
     points: list[Pair] = []
     corners: list[int] = []
-    leg = None  # the axes along which the current leg moves: 1 for x, 2 for y, 3 for both
+    leg = None  # the `axes` of the current leg; None makes the next move begin a new one
     carry_x = carry_y = 0  # what it has moved beyond whole hundredths, times `longer`
     while budget >= 1000:
-        i, j = x // 100, y // 100
+        i, j = x // 100, y // 100  # the tile's column and row
         exit_x = room_x = dx and (100 - x % 100 if dx > 0 else x % 100 + 1)
         exit_y = room_y = dy and (100 - y % 100 if dy > 0 else y % 100 + 1)
         wall_x, wall_y = dx and not is_free(i + sign_x, j), dy and not is_free(i, j + sign_y)
@@ -91,8 +104,10 @@ def _walk(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> tup
             room_x = exit_x - gap_x if exit_x > gap_x else 0
         if closed_y:
             room_y = exit_y - gap_y if exit_y > gap_y else 0
-        axes = (1 if room_x else 0) + (2 if room_y else 0)
+        axes = (_ALONG_X if room_x else 0) + (_ALONG_Y if room_y else 0)
 
+        # The eight directions from -1 to 1 simply slide. A finer heading goes around steps, and stops at a
+        # wall that it meets too steeply.
         if longer > 1 and (wall_x or wall_y):
             touches_x, touches_y = wall_x and not room_x, wall_y and not room_y
             around = touches_x and way_around_step(is_free, (x, y), (sign_x, 0), dx, dy)
@@ -110,19 +125,20 @@ def _walk(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> tup
             ):
                 break
 
-        cost = slanted_cost if axes == 3 else 1000
+        cost = slanted_cost if axes == _SLANTED else 1000
         if not axes or budget < cost:
             break
         is_new_leg = axes != leg
         # Rounding could move a shallow leg into a solid tile of the row or column that it has just left.
-        if not is_new_leg and is_shallow_x and exit_y > 92 and points[-1][1] // 100 != j:
+        if not is_new_leg and is_shallow_x and exit_y > _JUST_ENTERED and points[-1][1] // 100 != j:
             is_new_leg = not is_free(i + sign_x, j - sign_y)
-        if not is_new_leg and is_shallow_y and exit_x > 92 and points[-1][0] // 100 != i:
+        if not is_new_leg and is_shallow_y and exit_x > _JUST_ENTERED and points[-1][0] // 100 != i:
             is_new_leg = not is_free(i - sign_x, j + sign_y)
         if is_new_leg:
             points.append((x, y))
             leg, carry_x, carry_y = axes, 0, 0
-        if axes == 3:  # counted along the longer axis
+        if axes == _SLANTED:  # counted along the longer axis
+            # The moves that use up the room on each axis. `-(-a // b)` divides and rounds up.
             count_x = -((carry_x - room_x * longer) // size_x)
             count_y = -((carry_y - room_y * longer) // size_y)
             count = count_x if count_x < count_y else count_y
@@ -131,7 +147,7 @@ def _walk(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> tup
         if count * cost > budget:
             count = budget // cost
         budget -= count * cost
-        if axes == 3:
+        if axes == _SLANTED:
             carry_x, carry_y = carry_x + count * size_x, carry_y + count * size_y
             x, y = x + carry_x // longer * sign_x, y + carry_y // longer * sign_y
             carry_x, carry_y = carry_x % longer, carry_y % longer

@@ -26,8 +26,8 @@ class SeenEntity:
         self.id = key
         self.kind: str = kind["name"]
         self._names: list[str] = kind["fields"]
-        self._row = row
-        self._own: dict[str, Any] = {}
+        self._row = row  # [the kind's index, the route, then a value for each of `_names`]
+        self._own: dict[str, Any] = {}  # the private fields, which only the avatar has
         self._route: Route | None = None
         self._fields: dict[str, Any] | None = None
 
@@ -133,7 +133,7 @@ class WorldState:
         self.chunks: dict[ChunkKey, Chunk] = {}
         self.state: dict[str, Any] = {}
         self.tracked: dict[str, TrackedEntity] = {}
-        self._epoch = -1
+        self._epoch = -1  # that of the last full snapshot; -1 accepts any
 
     def restart(self) -> None:
         """Accept a full snapshot of any epoch. Call it for a new connection and for a new join."""
@@ -143,16 +143,19 @@ class WorldState:
         """Apply a frame. Returns None if it is from a zone that the avatar has left."""
         frame: dict[str, Any] = message
         changes = WorldChanges(is_full=bool(frame.get("all")))
-        if (frame["epoch"] < self._epoch) if changes.is_full else (frame["room"] != self.zone):
+        if changes.is_full and frame["epoch"] < self._epoch:
+            return None
+        if not changes.is_full and frame["room"] != self.zone:
             return None
         values = frame.get("set", {})
         rows: dict[str, list[Any]] = dict(values.get("near", {}))
         gone = [key for _, key in frame.get("gone", ())]
         if changes.is_full:
             self.zone, self._epoch, self.ack = frame["room"], frame["epoch"], 0
-            former, tiles = self.description.get("map", {}), frame["world"]["map"]
+            old_map = self.description.get("map", {})
+            new_map = frame["world"]["map"]
             if any(
-                former.get(name) != tiles.get(name) for name in ("name", "instance", "layers", "editable")
+                old_map.get(name) != new_map.get(name) for name in ("name", "instance", "layers", "editable")
             ):
                 self.chunks = {}
             self.avatar, self.description = frame["avatar"], frame["world"]

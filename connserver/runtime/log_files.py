@@ -74,8 +74,8 @@ class LogFile:
     def __init__(self, path: Path, tail_bytes: int = TAIL_BYTES) -> None:
         self.path = path
         self._position = max(0, path.stat().st_size - tail_bytes)
-        self._cut = self._position > 0 and tail_bytes > 0
-        self._last = ""
+        self._starts_mid_line = self._position > 0 and tail_bytes > 0
+        self._last_time = ""
 
     def read(self) -> list[Line]:
         """The complete lines since the last call."""
@@ -87,10 +87,10 @@ class LogFile:
         whole = data[: data.rfind(b"\n") + 1]
         self._position += len(whole)
         texts = whole.decode("utf-8", "replace").replace("\r\n", "\n").split("\n")[:-1]
-        if self._cut:
-            texts, self._cut = texts[1:], False
-        found = list(lines(self.path.stem, texts, last=self._last))
-        self._last = found[-1].time if found else self._last
+        if self._starts_mid_line:
+            texts, self._starts_mid_line = texts[1:], False
+        found = list(lines(self.path.stem, texts, last=self._last_time))
+        self._last_time = found[-1].time if found else self._last_time
         return found
 
 

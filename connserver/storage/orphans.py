@@ -25,6 +25,9 @@ from connserver.system import postgres
 PROGRAMS: Final = frozenset({"postgres", "initdb"})
 STEP_S: Final = (8.0, 3.0, 4.0)
 """Seconds to wait after requesting a fast shutdown, after requesting an immediate one, and after SIGKILL."""
+_IMMEDIATE_STEP: Final = 1
+_KILL_STEP: Final = 2
+"""Indexes of STEP_S."""
 
 POLL_INTERVAL_S: Final = 0.02
 """Exits are detected by polling, because waiting for a pid would hang on an unreaped zombie."""
@@ -76,17 +79,17 @@ def _signals(processes: list[psutil.Process], step: int) -> Iterator[tuple[psuti
 
     A postmaster terminates its own children, so they are signalled only if it is gone, or in the last step.
     """
-    if step == 2:
+    if step == _KILL_STEP:
         yield from ((process, postgres.KILL) for process in processes)
         return
-    parents: dict[int, int] = {}
+    parents: dict[int, int] = {}  # each process's parent, by pid
     for process in processes:
         with contextlib.suppress(psutil.NoSuchProcess):
             parents[process.pid] = process.ppid()
     for process in processes:
         if parents.get(process.pid) in parents:
             continue
-        if step == 1:
+        if step == _IMMEDIATE_STEP:
             yield process, postgres.IMMEDIATE_SHUTDOWN
         elif process.pid in parents.values():
             yield process, postgres.FAST_SHUTDOWN  # after SIGTERM, a postmaster would wait for its clients
@@ -124,4 +127,5 @@ def _inspect(process: psutil.Process, account: Account) -> tuple[str, str]:
     if not links or not account.foreign or process.as_dict(["uids"])["uids"].real != account.uid:
         return "", ""
     targets = account.run(["readlink", "--zero", "--", *links]).stdout.split(b"\0")
+    # Both targets end with a NUL, so a complete answer splits into three parts.
     return (os.fsdecode(targets[0]), os.fsdecode(targets[1])) if len(targets) == 3 else ("", "")

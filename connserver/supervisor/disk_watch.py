@@ -67,7 +67,9 @@ class DiskWatch:
         self._locations = locations
         self._nodes = [locations.cluster_dir / node.name for node in config.host_nodes]
         self._database: DatabaseUsage | None = None
+        """The last measurement, or None if this host has made none."""
         self._wal_bytes: int | None = None
+        """The size of the nodes' logs at the last check, or None before the first."""
         self._reported_at = -inf
         self._trends = Trends()
         with suppress(OSError, msgspec.DecodeError):
@@ -79,26 +81,27 @@ class DiskWatch:
         self._wal_bytes = sum(sum(file_sizes(node / "log")) for node in self._nodes)
         # A host whose nodes write nothing may have outdated settings, and must not wake an idle server.
         is_active = before not in (None, self._wal_bytes)
-        is_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S  # also if the clock was set back
-        is_changing = self._database is None or self._database.is_history_awaited
-        if not (is_active or is_due or is_changing):
+        is_report_due = not 0 <= now - self._reported_at < REPORT_INTERVAL_S  # also if the clock was set back
+        awaits_news = self._database is None or self._database.is_history_awaited
+        if not (is_active or is_report_due or awaits_news):
             return None
         self._config = active_config(self._config)
-        known = self._database
-        if self._should_query(is_active=is_active, is_due=is_due):
+        previous_usage = self._database
+        if self._should_query(is_active=is_active, is_report_due=is_report_due):
             try:
                 self._check_database(now, may_trim=is_active or self.is_local)
             except StorageError as error:  # other alerts report an outage
                 log.info("storage.not_measured", reason=str(error))
-        if not is_due and _warning(known) == _warning(self._database):
+        if not is_report_due and _alert_fields(previous_usage) == _alert_fields(self._database):
             return None
-        self._reported_at, usage = now, HostUsage(self._measure_disks(now), self._database)
+        self._reported_at = now
+        usage = HostUsage(self._measure_disks(now), self._database)
         with suppress(OSError):  # the disk may be full
             text = msgspec.json.encode(self._trends).decode()
             replace_file(self._locations.cluster_dir / FILE, text, sync=False)
         return usage
 
-    def _should_query(self, *, is_active: bool, is_due: bool) -> bool:
+    def _should_query(self, *, is_active: bool, is_report_due: bool) -> bool:
         if not self.dsn:
             return False
         storage = self._config.storage
@@ -109,7 +112,7 @@ class DiskWatch:
                 return False  # a query would wake the server
         if storage.history_days:
             return True  # the history can outgrow its budget between two reports
-        return is_due or self._database is None
+        return is_report_due or self._database is None
 
     def _check_database(self, now: float, *, may_trim: bool) -> None:
         from connserver.storage.awaited_history import read_groups
@@ -205,6 +208,7 @@ class DiskWatch:
         folders += [(locations.log_dir, "logs"), (locations.backup_dir, "backups")]
         if not external_dsn(self._config):
             folders.append((locations.storage_dir, "database"))
+        # For each device: the first of its folders, and the bytes of each use.
         disks = {device_of(locations.cluster_dir): (locations.cluster_dir, Counter[str]())}
         for folder, use in folders:
             with suppress(OSError):  # it does not exist yet, or its own process reports the problem
@@ -232,7 +236,7 @@ class DiskWatch:
         )
 
 
-def _warning(database: DatabaseUsage | None) -> tuple[object, ...]:
+def _alert_fields(database: DatabaseUsage | None) -> tuple[object, ...]:
     """What alerts depend on, and is therefore reported at once."""
     if database is None:
         return ()

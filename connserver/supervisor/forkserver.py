@@ -56,7 +56,7 @@ class Child(Struct):
     name: str
     pid: int
     status: int
-    received: bytes = b""
+    received: bytes = b""  # an incomplete status line
 
 
 class ForkedChild(Struct, frozen=True):
@@ -100,14 +100,15 @@ class ForkServer:
     ) -> None:
         self._control = control
         self._loads = [load.split("=", 1) for load in loads]
+        """The `[role, module]` pairs that are still to be imported. The role is "" for a mere library."""
         self._lifeline = lifeline
         self._modules = dict(entry.split("=", 1) for entry in on_demand)
         """The entry module of each role that can be started."""
-        self._import_errors: dict[str, str] = {}
-        self._requests: list[dict[str, Any]] = []
+        self._import_errors: dict[str, str] = {}  # by role
+        self._requests: list[dict[str, Any]] = []  # the starts that have not been forked yet
         self._reader = Lines(MAX_REQUEST_BYTES)
-        self._children: dict[int, Child] = {}
-        self._wake, self._wake_write = os.pipe()
+        self._children: dict[int, Child] = {}  # by pid
+        self._wake, self._wake_write = os.pipe()  # written when a child exits
         self._watched = {control.fileno(), self._wake}
 
     def serve(self) -> ForkedChild | None:
@@ -130,6 +131,7 @@ class ForkServer:
                 self._load_next()
 
     def _turn(self, timeout_s: float | None) -> bool:
+        """Wait for input and handle it. Return False once the control socket has closed."""
         for descriptor in forking.wait_readable(self._watched, timeout_s):
             if descriptor == self._wake:
                 os.read(self._wake, 4096)
@@ -196,8 +198,9 @@ class ForkServer:
         return None
 
     def _fork(self, module: str, options: dict[str, Any], config: str | None) -> ForkedChild | None:
+        """Start a child. Return its description in the child, and None in this process."""
         status, status_write = os.pipe()
-        gc.freeze()
+        gc.freeze()  # a collection in the child would write to the shared pages, and so copy them
         try:
             pid = forking.fork_child()
         except OSError as error:

@@ -56,8 +56,10 @@ class NodeConfigs:
         self._folder = locations.cluster_dir
         self._file = ControlFile(self._folder / FILE)
         self._pending: dict[str, ClusterConfig] = {}
+        """The settings that a command has written, for each node that has not adopted them yet."""
         self._refusal = ""
-        self._is_unwritten = False
+        """Why the last settings of a command were refused, or "". Commands get it from `read_refusal`."""
+        self._is_unwritten = False  # whether the last `write` has failed
         self._untested: set[str] = set()
         """Nodes whose gossip process has not yet become ready with its new settings."""
 
@@ -80,7 +82,7 @@ class NodeConfigs:
             log.warning("settings.not_written", reason=str(error))
             self._is_unwritten = True
             system.remove_file(self._folder / FILE, missing_ok=True)
-        self._file.has_changed()
+        self._file.has_changed()  # so that the next poll does not take this write for a command's
 
     def reload(self) -> bool:
         """Reload the file if a command has replaced it, and return whether `outdated` changed."""

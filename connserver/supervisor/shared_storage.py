@@ -3,6 +3,8 @@
 The holder of the archive (`gossip.archive_choice`) runs the server, and every machine monitors it. The
 supervisor restarts this process when the holder changes. In a planned move, the former holder keeps serving
 its database until the new one has copied it. After a failover, it hands over its history when it returns.
+
+A *rank* identifies one database, and orders it among the others: `(generation, name of its holder)`.
 """
 
 from __future__ import annotations
@@ -60,10 +62,11 @@ class SharedStorageProcess(StorageProcess):
         self._disks.is_local = self._archive.node in ("", options.node)
 
     async def _use_server(self, server: EmbeddedPostgres) -> None:
+        """Hold the archive, or monitor its holder. Ends only with an exception."""
         archive = self._archive
         node = self._options.node
         if not archive.node and server.has_data:  # the cluster has just grown, or was restored here
-            await super()._use_server(server)
+            await super()._use_server(server)  # never returns
         server.prepare()
         while (address := self._address(archive.node)) is None:
             reason = "the nodes have yet to agree on the machine that runs the embedded PostgreSQL"
@@ -71,14 +74,14 @@ class SharedStorageProcess(StorageProcess):
             await self._pause(REFRESH_INTERVAL_S)
         credentials = self._credentials(server, archive.rank)
         credentials.redirect(*address)
-        stored = stored_generation(server.state), node
-        if stored == archive.source:
-            await self._offer_for_copy(server, stored)
+        own_rank = stored_generation(server.state), node
+        if own_rank == archive.source:
+            await self._offer_for_copy(server, own_rank)
         # A machine that becomes the holder again may still have the database of its earlier turn.
-        is_replaced = archive.node != node or stored < archive.rank
+        is_replaced = archive.node != node or own_rank < archive.rank
         if server.has_data and is_replaced:
             folder = set_aside(server.state, self._options.config.cluster.name)
-            log.warning("storage.set_aside", generation=stored[0], folder=str(folder))
+            log.warning("storage.set_aside", generation=own_rank[0], folder=str(folder))
         if archive.node != node:
             await _until_first(
                 self._refresh(server, credentials),
@@ -94,6 +97,7 @@ class SharedStorageProcess(StorageProcess):
             self._wait_for_damage(server),
             self._return_history(server),
         )
+        # Of these, only `_wait_for_damage` returns; the others raise.
         # The workers still have what the database has lost, but only until the cluster stops.
         log.error("storage.damaged")
         server.stop(STOP_TIMEOUT_S)

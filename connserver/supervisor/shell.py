@@ -140,10 +140,10 @@ class Supervisor:
         self._schema = self._needed_schema()
         self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
-        self._tasks: dict[str, Task] = {}
+        self._tasks: dict[str, Task] = {}  # by role, which is also the name of the process
         self._shortages = MemoryShortages()
-        self._usage: dict[str, object] = {}
-        self._busy = False
+        self._usage: dict[str, object] = {}  # the reporter shares this dict, so it is updated in place
+        self._busy = False  # whether `_handle` is working through `_events`
         self._timer: asyncio.TimerHandle | None = None
         self._rotation_timer: asyncio.TimerHandle | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
@@ -337,8 +337,8 @@ class Supervisor:
         old = before.storage
         new = config.storage
         # The storage process drops the SQL views when it starts without them.
-        storage_changed = (
-            _storage_settings(before) != _storage_settings(config) or old.sql_views > new.sql_views
+        storage_changed = _storage_settings(before) != _storage_settings(config) or (
+            old.sql_views and not new.sql_views
         )
         names = [STORAGE, SQL] if storage_changed or before.log != config.log else []
         names.append(CONSOLE)
@@ -367,6 +367,7 @@ class Supervisor:
             self._usage.update(event.usage)
             return
         name = getattr(event, "name", "")
+        # An unknown name can be that of a task which has timed out.
         if name in self._tasks or name not in self._tree:
             self._on_task_event(name, event)
             return
@@ -449,6 +450,7 @@ class Supervisor:
             self._timer = self._loop.call_at(due, self._handle, Ticked())
 
     def _rotate(self) -> None:
+        """Rotate the log files, and check the disks and the memory."""
         self._rotation_timer = self._loop.call_later(ROTATION_INTERVAL_S, self._rotate)
         try:
             rotate(self._locations.log_dir)

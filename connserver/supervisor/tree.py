@@ -102,6 +102,7 @@ class _Process(Struct):
     spec: ProcessSpec
     state: ProcessState = ProcessState.PENDING
     pid: int = 0
+    """0 while it does not run, and also between `Spawn` and `Forked`."""
     endpoint: str = ""
     reason: str = ""
     reason_code: str = ""
@@ -109,20 +110,31 @@ class _Process(Struct):
     """How its previous run ended, if it failed."""
     starts: int = 0
     started_at: float = float("-inf")
-    is_waiting: bool = False
-    """Whether it has reported, since its start, that it is waiting for something."""
+    has_reported_wait: bool = False
+    """Whether it has reported, since its start, that it is waiting. It then holds no start slot."""
     due: float | None = None
-    """BACKOFF, FAILED: when to start again; STOPPING: when to kill."""
+    """When the timeout of its current state ends. It is None in the states that are not listed here.
+
+    * BACKOFF: it starts again.
+    * FAILED: it is retried. With None, only a requested restart starts it.
+    * STOPPING: it gets SIGTERM if it `awaits_drain`, and otherwise SIGKILL. None after that kill.
+    """
     awaits_drain: bool = False
     """STOPPING: it gets its SIGTERM once the gateways have exited, or else at `due`."""
     crashes: list[float] = field(default_factory=list)
+    """Times of its crashes within CRASH_WINDOW_S before the last one."""
     quick_restarts: list[float] = field(default_factory=list)
     """Times of the restarts that it has requested within the last CRASH_WINDOW_S."""
     shortages: int = 0
     """How often it has run out of memory in a row."""
-    was_ready: bool = False
+    has_unblocked_dependents: bool = False
+    """Whether it has ever been ready, or has reported that the database is unreachable. It is never reset.
+
+    The processes that list it in `ProcessSpec.after` wait for this. It also shows that the process can start
+    at all, so it is retried after it has failed.
+    """
     settled: bool = False
-    """Whether it has ever been ready or exited."""
+    """Whether it has ever been ready or exited, which is what `ProcessSpec.after_role` waits for."""
     removed: bool = False
     """No longer in the plan: forgotten when it has exited."""
 
@@ -140,7 +152,9 @@ class _Process(Struct):
     def start_slot_until(self, now: float) -> float:
         """Return until when this worker occupies a start slot, or -inf if it occupies none."""
         until = self.started_at + START_SLOT_S
-        starting = self.state is ProcessState.STARTING and not self.is_waiting and self.spec.role == WORKER
+        starting = (
+            self.state is ProcessState.STARTING and not self.has_reported_wait and self.spec.role == WORKER
+        )
         return until if starting and until > now else float("-inf")
 
 
@@ -149,13 +163,14 @@ class ProcessTree:
 
     def __init__(self, specs: Iterable[ProcessSpec], parallel_starts: int) -> None:
         self._parallel_starts = parallel_starts
-        self._held_until: float | None = None
+        self._next_slot_at: float | None = None
+        """When a start slot becomes free at the latest, or None if no worker is waiting for one."""
         self._processes = {spec.name: _Process(spec) for spec in specs}
         self._started = False
         self._stopping = False
-        self._at_once = False
-        self._ended = False
-        self._changed = False
+        self._at_once = False  # whether the stop kills the processes that have nothing to save
+        self._ended = False  # whether `AllStopped` was emitted
+        self._changed = False  # whether the current event has changed `records()`
         self._effects: list[SupervisorEffect] = []
 
     def handle(self, event: SupervisorEvent, now: float) -> list[SupervisorEffect]:
@@ -193,7 +208,7 @@ class ProcessTree:
     def next_due(self) -> float | None:
         """Return when a Ticked event is due unless another event comes first, or None."""
         dues = [process.due for process in self._processes.values()]
-        return min((due for due in [*dues, self._held_until] if due is not None), default=None)
+        return min((due for due in [*dues, self._next_slot_at] if due is not None), default=None)
 
     def records(self) -> list[ProcessRecord]:
         """The table of processes, in the order of the plan."""
@@ -248,6 +263,7 @@ class ProcessTree:
         known = self._processes
         for name in planned.keys() & known.keys():
             known[name].spec = planned[name]
+        # The planned processes come first. What remains in `known` was removed, and is still stopping.
         self._processes = {spec.name: known.pop(spec.name, _Process(spec)) for spec in specs} | known
 
     def _on_forked(self, process: _Process, pid: int, now: float) -> None:
@@ -262,16 +278,16 @@ class ProcessTree:
         if pid != process.pid or process.state not in (ProcessState.STARTING, ProcessState.READY):
             return  # reported before it was stopped or exited
         process.endpoint = endpoint
-        process.was_ready = process.settled = True
+        process.has_unblocked_dependents = process.settled = True
         process.reason, process.reason_code = problem, code
         self._set_state(process, ProcessState.READY)
 
     def _on_waiting(self, process: _Process, pid: int, reason: str, code: str) -> None:
         if pid == process.pid and process.state in (ProcessState.STARTING, ProcessState.READY):
             process.reason, process.reason_code = reason, code
-            process.is_waiting = True
+            process.has_reported_wait = True
             # Workers need not wait for a lost database: they can load from a primary or a checkpoint.
-            process.was_ready |= code == DatabaseUnreachable.code
+            process.has_unblocked_dependents |= code == DatabaseUnreachable.code
             self._set_state(process, ProcessState.STARTING)
 
     def _on_exited(self, process: _Process, event: Exited, now: float) -> None:
@@ -279,14 +295,14 @@ class ProcessTree:
             return
         reason, requested = event.reason, event.restart_requested
         stopped = process.state is ProcessState.STOPPING
-        has_failed = not stopped and self._count_shortage(process, event, now)
+        lacks_memory = not stopped and self._count_shortage(process, event, now)
         self._clear(process)
         if process.removed:
             del self._processes[process.spec.name]
             self._changed = True
         elif self._stopping:
             self._set_state(process, ProcessState.STOPPED)
-        elif has_failed:
+        elif lacks_memory:
             self._hold_for_memory(process, reason, now)
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
             process.last_end = reason if event.out_of_memory else ""
@@ -304,11 +320,13 @@ class ProcessTree:
             return False
         process.shortages += 1
         if process.state is ProcessState.STARTING:
+            # It cannot even load its group, so the first shortage already counts as a failure.
             process.shortages = max(process.shortages, SHORTAGE_LIMIT)
         return process.shortages >= SHORTAGE_LIMIT
 
     def _hold_for_memory(self, process: _Process, reason: str, now: float) -> None:
         """Leave a worker down for now. Its reason stays during the next attempt, and so does the alert."""
+        # The shortage that reaches the limit gets the first delay.
         process.due = now + SHORTAGE_RETRY_S.delay(process.shortages - SHORTAGE_LIMIT + 1)
         process.reason = process.last_end = reason
         process.reason_code = OUT_OF_MEMORY
@@ -329,7 +347,7 @@ class ProcessTree:
         count = len(process.crashes)
         process.last_end = reason
         if count >= CRASH_LIMIT:
-            will_retry = process.was_ready and process.spec.role != FORK_SERVER
+            will_retry = process.has_unblocked_dependents and process.spec.role != FORK_SERVER
             process.due = now + RETRY_S if will_retry else None
             retried = f", retried every {RETRY_S:g} s" if will_retry else ""
             process.reason = f"crashed {count} times in a minute{retried}; the last time: {reason}"
@@ -368,7 +386,7 @@ class ProcessTree:
     def _stop(self, at_once: bool) -> None:
         self._stopping = True
         self._at_once = self._at_once or at_once
-        self._held_until = None
+        self._next_slot_at = None
         for process in self._processes.values():
             if process.state in (ProcessState.PENDING, ProcessState.BACKOFF, ProcessState.FAILED):
                 process.due = None
@@ -378,27 +396,27 @@ class ProcessTree:
     # --- after each event -----------------------------------------------------------------------
 
     def _start_pending(self, now: float) -> None:
-        holding = [process.start_slot_until(now) for process in self._processes.values()]
-        starting = sorted(until for until in holding if until > now)
-        self._held_until = None
+        slot_ends = [process.start_slot_until(now) for process in self._processes.values()]
+        busy_slots = sorted(until for until in slot_ends if until > now)
+        self._next_slot_at = None
         for process in self._processes.values():
-            is_waiting = process.state in (ProcessState.BACKOFF, ProcessState.FAILED)
-            if is_waiting and process.due is not None and process.due <= now:
+            awaits_retry = process.state in (ProcessState.BACKOFF, ProcessState.FAILED)
+            if awaits_retry and process.due is not None and process.due <= now:
                 process.due = None
                 self._set_state(process, ProcessState.PENDING)
             if process.state is not ProcessState.PENDING or not self._needs_met(process):
                 continue
-            if process.spec.role == WORKER and len(starting) >= self._parallel_starts:
-                self._held_until = starting[0]
+            if process.spec.role == WORKER and len(busy_slots) >= self._parallel_starts:
+                self._next_slot_at = busy_slots[0]
                 continue
             self._start(process, now)
             if process.spec.role == WORKER:
-                starting.append(process.start_slot_until(now))
+                busy_slots.append(process.start_slot_until(now))
 
     def _start(self, process: _Process, now: float) -> None:
         process.starts += 1
         process.started_at = now
-        process.is_waiting = False
+        process.has_reported_wait = False
         self._set_state(process, ProcessState.STARTING)
         self._effects.append(Spawn(process.spec.name))
 
@@ -407,7 +425,7 @@ class ProcessTree:
         server = self._processes.get(FORK_SERVER)  # None if processes are not forked
         if server not in (None, process) and server.state is not ProcessState.READY:
             return False
-        return all(self._processes[name].was_ready for name in spec.after) and all(
+        return all(self._processes[name].has_unblocked_dependents for name in spec.after) and all(
             process.settled for process in self._processes.values() if process.spec.role == spec.after_role
         )
 
@@ -421,6 +439,7 @@ class ProcessTree:
             at_once = self._at_once and process.spec.rank > STOP_RANKS[STORAGE]
             if process.state is not ProcessState.STOPPING and (at_once or process.spec.rank == rank):
                 self._terminate(process, now)
+            # Without `due`, it has already been killed.
             if at_once and process.pid and process.due is not None:
                 self._kill(process)
 
@@ -468,7 +487,7 @@ class ProcessTree:
         assert len(pids) == len(set(pids)), "two processes with one pid"
         for process in self._processes.values():
             assert not process.pid or process.alive, f"{process.spec.name} has a pid but does not run"
-            assert (process.state is ProcessState.BACKOFF) <= (process.due is not None), (
+            assert process.state is not ProcessState.BACKOFF or process.due is not None, (
                 "backoff without an end"
             )
             assert process.due is None or process.state in (
@@ -476,7 +495,7 @@ class ProcessTree:
                 ProcessState.FAILED,
                 ProcessState.STOPPING,
             )
-            assert process.state is not ProcessState.READY or process.was_ready
+            assert process.state is not ProcessState.READY or process.has_unblocked_dependents
             assert len(process.quick_restarts) <= QUICK_RESTART_LIMIT
             if process.state is ProcessState.FAILED:
                 assert len(process.crashes) >= CRASH_LIMIT or process.shortages >= SHORTAGE_LIMIT

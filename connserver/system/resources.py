@@ -50,12 +50,11 @@ CGROUP: Final = Path("/sys/fs/cgroup")
 """Where a container finds its own limits. The directory does not exist on other systems."""
 CGROUP_MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
-# Linux's numbers, the same on x86-64 and Arm.
 _THREAD_VARIABLES: Final = (
     *(f"{name}_NUM_THREADS" for name in ("OPENBLAS", "OMP", "MKL", "BLIS", "NUMEXPR", "NUMBA", "RAYON")),
     "VECLIB_MAXIMUM_THREADS",
 )
-_M_ARENA_MAX: Final = -8
+_M_ARENA_MAX: Final = -8  # the option of glibc's `mallopt`
 _LOW_PRIORITY_NICE: Final = 10
 
 
@@ -65,6 +64,7 @@ def _cgroups(controller: str, root: Path, membership: Path) -> list[Path]:
     with contextlib.suppress(OSError):
         for line in membership.read_text("utf-8").splitlines():
             _, controllers, path = line.split(":", 2)
+            # The line of cgroup v2 names no controllers. In v1, each controller has its own mount.
             if not controllers or controller in controllers.split(","):
                 mount, own = root / controller if controllers else root, Path(path.lstrip("/"))
                 groups += [mount / group for group in (own, *own.parents)]
@@ -81,7 +81,7 @@ def usable_cores(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> i
                     int(word) for name in names for word in (group / name).read_text("utf-8").split()
                 )
                 if quota > 0:
-                    cores = min(cores, -(-quota // period))
+                    cores = min(cores, -(-quota // period))  # rounded up
     return cores
 
 
@@ -179,6 +179,7 @@ def limit_malloc_arenas(count: int) -> None:
 def used_memory() -> int:
     """The bytes of this process that count against `set_memory_limit`."""
     if LINUX:
+        # The sixth field counts the pages of data and stack.
         return int(Path("/proc/self/statm").read_bytes().split()[5]) * mmap.PAGESIZE
     import psutil
 

@@ -41,29 +41,35 @@ class Client(Connection):
     number: int = 0
     head: bytes = b""
     tail: bytes = b""
+    """The frame of its request is `head`, a stamp of the time of sending, and `tail`."""
     room: int = 0
     pending: int = 0
+    """How many of its requests are unanswered."""
     login_stamp: int = 0
     """When the connection was opened, for the `logins` workload."""
     setup_messages: list[Any] = field(default_factory=list)
 
 
 class Generator:
-    """The clients of one process."""
+    """The clients of one process.
+
+    With a `job.rate` of 0, the load is a closed loop: each client sends when its last reply arrives. In
+    matches of `wire.REPLY` and `wire.ROOM`, the groups 1 to 3 are the stamp, the error and its reason.
+    """
 
     def __init__(self, job: Job) -> None:
         self.job = job
         os.set_blocking(sys.stdin.fileno(), False)
         self._connections = Connections(self._on_close, sys.stdin.fileno(), self._read_commands)
         self._clients = [Client(self._on_upgrade_reply, number=number) for number in job.numbers]
-        self._waiting = deque(self._clients)
+        self._waiting = deque(self._clients)  # those that have not connected yet
         self._ready: list[Client] = []
-        self._logging_in = 0
-        self._paused: deque[tuple[int, Client]] = deque()
-        self._running = False
+        self._logging_in = 0  # how many are between `_waiting` and `_ready`
+        self._paused: deque[tuple[int, Client]] = deque()  # after an error, until these monotonic µs
+        self._running = False  # whether the load is being sent
         self._stopped = False
-        self._commands = b""
-        self._start = 0.0
+        self._commands = b""  # an incomplete line of standard input
+        self._start = 0.0  # the time in `go`; 0 until that arrives
         self._reporter = Reporter(sys.stdout)
 
     # --- the phases -------------------------------------------------------------------------------------
@@ -85,7 +91,9 @@ class Generator:
         self._log_out()
 
     def _log_in(self) -> None:
-        report_at, progress_at, ready = time.monotonic() + REPORT_INTERVAL_S, time.monotonic(), 0
+        report_at = time.monotonic() + REPORT_INTERVAL_S
+        progress_at = time.monotonic()
+        ready = 0
         while self._logging_in or (self._waiting and not self._stopped):
             while self._waiting and not self._stopped and self._logging_in < MAX_CONCURRENT_LOGINS:
                 self._logging_in += 1
@@ -104,8 +112,11 @@ class Generator:
     def _send_load(self) -> None:
         while time.monotonic() < self._start and not self._stopped:
             self._connections.poll(self._start - time.monotonic())
-        self._running, self._reporter.reported_at = True, time.monotonic()
-        rate, report_at, number = self.job.rate, self._start + REPORT_INTERVAL_S, 0
+        self._running = True
+        self._reporter.reported_at = time.monotonic()
+        rate = self.job.rate
+        report_at = self._start + REPORT_INTERVAL_S
+        number = 0  # of the requests that have been due
         senders = itertools.cycle([*self._ready])
         if not rate:
             for client in self._ready:
@@ -134,7 +145,8 @@ class Generator:
 
     def _drain(self) -> None:
         """Wait for the outstanding replies, and count the missing ones as errors."""
-        deadline, quiet_s = time.monotonic() + DRAIN_TIMEOUT_S, QUIET_S if self.job.load == "rooms" else 0.0
+        deadline = time.monotonic() + DRAIN_TIMEOUT_S
+        quiet_s = QUIET_S if self.job.load == "rooms" else 0.0
         while time.monotonic() < deadline and self._connections:
             is_pending = any(client.pending for client in self._clients)
             self._connections.has_input = False
@@ -266,7 +278,7 @@ class Generator:
         """Wait for the gateway's close frame, so that the TIME_WAIT state does not use up this machine's
         ports.
         """
-        if b"\x88" in data:
+        if b"\x88" in data:  # the first byte of a WebSocket close frame
             self._connections.send(client, wire.CLOSE)
 
     def _on_close(self, client: Client, reason: str) -> None:

@@ -35,14 +35,14 @@ class Result:
     load: str
     title: str = ""
     clients: int = 0
-    rate: float = 0.0
+    rate: float = 0.0  # the requests per second to send; 0 for a closed loop
     seconds: float = 0.0
     messages: int = 0
-    skipped: int = 0
-    expected: int = 0
-    received: int = 0
-    max_us: int = 0
-    late_us: int = 0
+    skipped: int = 0  # requests that were due while their client was still busy
+    expected: int = 0  # deliveries of room messages, including those outside the measured time
+    received: int = 0  # like `messages`, but including those outside the measured time
+    max_us: int = 0  # the highest latency
+    late_us: int = 0  # how far a generator fell behind its schedule at most
     generators: int = 1
     generator_cores: float = 0.0
     latencies: Counter[int] = field(default_factory=Counter)

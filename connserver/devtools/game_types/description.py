@@ -39,6 +39,10 @@ RESERVED_RECORD_NAMES: Final = RESERVED_CLASS_NAMES | {
     "symbol", "this", "throw", "typeof", "undefined", "unknown", "var", "void",
 }  # fmt: skip
 """The names that the generated files use themselves, and TypeScript's keywords."""
+_METHOD_PARAMETERS: Final = 2
+"""The leading parameters that the server supplies to a method: `ctx, me` or `self, ctx`."""
+_ROOM_PARAMETERS: Final = 3
+"""The leading parameters that the server supplies to a room's handler: `self, ctx, member`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +116,7 @@ class _Reader:
 
     def __init__(self, table: Any) -> None:
         self._table = table
-        self._is_complete = False
+        self._is_second_pass = False
         self._numbered_results: dict[str, str] = {}
         self._classes: dict[str, str] = {}
         for kind in sorted(table.rooms):
@@ -133,7 +137,7 @@ class _Reader:
         Clients' code uses those, so enums and named results must not displace them.
         """
         self._describe()
-        self._is_complete = self._shapes.names_enums = True
+        self._is_second_pass = self._shapes.names_enums = True
         return replace(self._describe(), enums=self._shapes.enums, numbered_results=self._numbered_results)
 
     def _describe(self) -> Game:
@@ -205,7 +209,7 @@ class _Reader:
         name = self._classes[declared.name]
         join = Method("room.join", (), False, ANY)
         if declared.cls.on_join is not RoomObject.on_join:
-            join = self._method("room.join", declared.cls.on_join, 3)
+            join = self._method("room.join", declared.cls.on_join, _ROOM_PARAMETERS)
         join_arguments = {member.name for member in join.arguments}
         matchmaking_fields = [
             Member(member.name, self._shapes.of(hints[member.name]), not member.required)
@@ -222,7 +226,7 @@ class _Reader:
                 is_input=method.fast,
             )
             for method, _ in declared.methods
-            for signature in [self._client_method(room.methods[method.name], 3)]
+            for signature in [self._client_method(room.methods[method.name], _ROOM_PARAMETERS)]
         ]
         return RoomKind(
             name=declared.name,
@@ -263,7 +267,7 @@ class _Reader:
             name, arguments, len(arguments) < len(declared), self._reply(name, hints.get("return", Any))
         )
 
-    def _client_method(self, method: Any, leading: int = 2) -> Method:
+    def _client_method(self, method: Any, leading: int = _METHOD_PARAMETERS) -> Method:
         """Describe a method as clients call it: with the argument for its object, and without `caller`."""
         if method.unbound is None or (method.room and not method.callee):
             described = self._method(method.name, method.unbound or method.function, leading)
@@ -276,7 +280,7 @@ class _Reader:
             Member(each.name, self._shapes.of(each.annotation), not each.required)
             for each in method.signature.parameters
         )
-        return replace(self._method(method.name, method.unbound, 2), arguments=arguments)
+        return replace(self._method(method.name, method.unbound, _METHOD_PARAMETERS), arguments=arguments)
 
     def _reply(self, method: str, returned: Any) -> Type:
         """Return the reply type for a return annotation. A `Reply[T]` has the fields of a returned `T`."""
@@ -298,7 +302,7 @@ class _Reader:
             case Primitive("null"):
                 return self._empty_result()
         numbered = self._shapes.add("Result", (Member("result", returned),))
-        if not self._is_complete:
+        if not self._is_second_pass:
             return numbered
         named = self._shapes.add(f"{class_name(method)}Result", numbered.members)
         self._numbered_results[named.name] = numbered.name

@@ -85,7 +85,7 @@ class Penalties(Part):
         ban: Penalty | None = None
         said: list[str] = []  # evidence that release 0.3.0 has stored
         speaks_at: float = 0.0  # when the waiting time for new players ends
-        waits_since: float = 0.0
+        waits_since: float = 0.0  # when that time began; 0 if it was not recorded
         judged_at: dict[str, float] = {}  # when each penalty was last imposed or lifted
 
         def mentioned_players(self) -> list[str]:
@@ -101,8 +101,8 @@ class Penalties(Part):
     class Tombstone(Object):
         """Points to an erased player's remnant, so that moderators can still reach it. Named by pseudonym."""
 
-        remnant: str = ""
-        sent_at: float = 0.0
+        remnant: str = ""  # the ID of the `Conduct`
+        sent_at: float = 0.0  # of the call that has set `remnant`
 
     def conduct(self, ctx: Context, player: str) -> Conduct | None:
         """Return the conduct of a player in this partition, or else its remnant, or None."""
@@ -348,6 +348,7 @@ class Penalties(Part):
 
     @part.internal("set-tombstone", create=True)
     def _set_tombstone(self, ctx: Context, me: Tombstone, remnant: str, sent_at: float = 0.0) -> None:
+        """Point to a remnant, or delete the tombstone if `remnant` is empty."""
         if is_overtaken(ctx, sent_at, me.sent_at):
             return
         me.remnant = remnant
@@ -359,6 +360,7 @@ class Penalties(Part):
     def _try_tombstone(
         self, ctx: Context, me: Object, result: Result, name: str, order: dict[str, Any]
     ) -> Reply | Result:
+        """If a moderator's target does not exist, pass `order` on to its remnant, through the tombstone."""
         if result.error != "not_found":
             return result
         tombstone = self._tombstone(ctx, pseudonym_of(name))

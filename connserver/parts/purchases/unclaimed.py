@@ -2,6 +2,10 @@
 
 A store names a buyer by an ID from which the player cannot be derived, and who may not exist yet. Each list
 is therefore named after a hash of that ID, and players ask for theirs.
+
+Retention: an entry that nobody collects stays for at least `KEPT_S`. A list has one timer, which every `add`
+restarts, so a new entry also prolongs the older ones. When it fires, all entries are dropped, except owed
+goods for which the buyer has had less than `KEPT_S` of the cluster's uptime.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ from connserver.parts.schedules import DAY_S
 KEPT_S: Final = 365 * DAY_S
 PAGE_ENTRIES: Final = 10
 MAX_KEPT_RECEIPT_CHARS: Final = 16_384
+"""A longer receipt is not kept. `Recovery` then relies on the stored sale, without asking the store again."""
 
 
 EntryState = Literal["waiting", "listed", "unlock", "chargeback"]
@@ -29,30 +34,40 @@ EntryState = Literal["waiting", "listed", "unlock", "chargeback"]
 * `chargeback`: an erased player's chargeback, for the next player with that identity.
 """
 
+Entry = dict[str, Any]
+"""A purchase in a list.
 
-def unclaimed_entry(store: str, sale: Transaction, state: EntryState) -> dict[str, Any]:
+* `store`: the store's name.
+* `sale`: the fields of its `Transaction`, with `account`, `buyer` and `token` left empty.
+* `state`: its `EntryState`.
+* `waits_since`: the Unix time from which its retention counts. It is absent until `_expire` first sees it.
+"""
+
+
+def unclaimed_entry(store: str, sale: Transaction, state: EntryState) -> Entry:
     """Describe a sale without its buyer and token."""
     return {"store": store, "sale": asdict(replace(sale, account="", buyer="", token="")), "state": state}
 
 
 class Unclaimed(part.Part):
-    """The lists. An entry's key is the name of its purchase's owner."""
+    """The lists. An entry's key is the name of its purchase's `PurchaseOwner`."""
 
     @part.kind("unclaimed", undo="skip")
     class List(Object):
-        entries: dict[str, dict[str, Any]] = {}
+        entries: dict[str, Entry] = {}
         proofs: dict[str, dict[str, str]] = sensitive({})
-        """The `receipt` and the `token` of each entry, where they are known."""
+        """The `receipt` and the `token` of each entry, under the same key. An unknown one is ""."""
 
     def list_of(self, ctx: Context, buyer: str) -> Ref[Any]:
-        """Return the list of an account token, or of a store's name and its ID of the buyer."""
+        """Return the list of an account token, or of a store's name and its ID of the buyer.
+
+        A sale without a known buyer has a list of its own, for which `buyer` is the entry's key.
+        """
         return ctx.objects.named(self.List, digest(buyer))
 
     @part.internal("add-unclaimed", create=True)
-    def add(
-        self, ctx: Context, me: List, key: str, entry: dict[str, Any], receipt: str = "", token: str = ""
-    ) -> None:
-        """Keep an entry."""
+    def add(self, ctx: Context, me: List, key: str, entry: Entry, receipt: str = "", token: str = "") -> None:
+        """Keep an entry, and postpone the expiry of the whole list."""
         me.entries[key] = entry
         me.proofs[key] = {
             "receipt": receipt if len(receipt) <= MAX_KEPT_RECEIPT_CHARS else "",
@@ -70,7 +85,11 @@ class Unclaimed(part.Part):
 
     @part.internal("read-unclaimed")
     def read(self, ctx: Context, me: List, after: str = "", only: str = "") -> dict[str, Any]:
-        """Return a page of entries. Chargebacks are removed, so that each is collected once."""
+        """Return a page of entries. Chargebacks are removed, so that each is collected once.
+
+        Each item of `entries` is an `Entry` plus its `key`, `receipt` and `token`. `after` is the last key of
+        the previous page, and `only` selects a single key. Either is ignored if it is empty.
+        """
         keys = sorted(key for key in me.entries if key > after and only in ("", key))[:PAGE_ENTRIES]
         page = [{**me.entries[key], **me.proofs[key], "key": key} for key in keys]
         for entry in page:
@@ -87,9 +106,11 @@ class Unclaimed(part.Part):
     @part.internal("expire-unclaimed")
     def _expire(self, ctx: Context, me: List) -> None:
         """Remove the entries after `KEPT_S`. For owed goods, the cluster's downtime does not count."""
-        remaining_s = 0.0
+        remaining_s = 0.0  # until the last of the kept entries is due; 0 if none is kept
         for key, entry in list(me.entries.items()):
             if "waits_since" not in entry:
+                # A sale without a time counts from the last `add`, which set this timer `KEPT_S` ago. That
+                # estimate is stored, because it would move forward with each later run.
                 entry["waits_since"] = entry["sale"].get("at") or ctx.now - KEPT_S
             since = entry["waits_since"]
             due = since + KEPT_S + ctx._stopped_s(since)

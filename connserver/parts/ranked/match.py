@@ -96,10 +96,10 @@ class RankedMatch(RoomObject):
     places: list[int] = shared([])
     """Each team's place, counted from 1. It is 0 while the team is playing."""
     ranked_seats: dict[str, Seat] = {}  # by member key
-    ranked_unsettled: dict[str, dict[str, str]] = {}  # member key → profile
+    ranked_unsettled: dict[str, dict[str, str]] = {}  # member key → profile, until their outcome is sent
     ranked_leavers: dict[str, str] = {}  # member key → user, if they left before the start
     ranked_owes_end: bool = False  # whether `end_match` has yet to succeed
-    ranked_forfeits: list[str] = []
+    ranked_forfeits: list[str] = []  # member keys
     ranked_excused: list[str] = []  # the players who have not returned from a long outage
     ranked_downtime: float = 0.0  # since the last check that found nobody away, or excused them
 
@@ -153,9 +153,11 @@ class RankedMatch(RoomObject):
     # --- the start ---
 
     def _await_players(self, ctx: Context) -> None:
+        # All phases share this timer, so each deadline replaces the last: start, forfeits and closing.
         ctx.timer("ranked").set(self._close_match, after_s=START_TIMEOUT_S, requeue=True)
 
     def _require_start(self, ctx: Context, member: Member | None = None) -> None:
+        """Refuse before the start. With `member`, it precedes a client's call, which shows their return."""
         if self.phase == "starting":
             raise Refused("not_started", "the match has not started yet")
         if member is None:
@@ -167,6 +169,10 @@ class RankedMatch(RoomObject):
             self.ranked_excused.remove(member.key)
 
     def _take_seat(self, ctx: Context, user: Ref[Object], seat: Seat, players: int, queue: str) -> bool:
+        """Seat a player, and start the match once it has `players` seats. Return whether they got one.
+
+        `Ranked._call_room` calls this method and `_check_attendance` by their names.
+        """
         member = ctx.room().member(user)
         if member is not None:
             key: str | None = member.key
@@ -217,7 +223,7 @@ class RankedMatch(RoomObject):
             online = {member.key for member in ctx.room().members() if member.online}
             if self.ranked_seats.keys() - online:
                 self._check_attendance_soon(ctx)
-        return not self.places
+        return not self.places  # it is empty unless the match has started
 
     # --- forfeits ---
 
@@ -237,6 +243,10 @@ class RankedMatch(RoomObject):
             self._check_attendance_soon(ctx)
 
     def _excuse_outage(self, ctx: Context) -> None:
+        """After a long outage, excuse the players: their absence aborts the match, without a forfeit.
+
+        The server adds each outage to `ranked_downtime`, because that is the `DOWNTIME_FIELD`.
+        """
         if remainder(self.ranked_downtime, FORMER_DOWNTIME_ORIGIN) >= LONG_OUTAGE_S:
             self.ranked_excused = list(self.ranked_unsettled)
             ctx.timer("ranked-return").set(self._end_excuses, after_s=RETURN_S)
@@ -270,6 +280,7 @@ class RankedMatch(RoomObject):
         return any(seat["search"] == search for seat in self.ranked_seats.values())
 
     def _forfeit_absent(self, ctx: Context) -> None:
+        """Update `away`, and rate and remove the players who have left or have missed their deadline."""
         self._rate_placed(ctx)  # first, because an eliminated player may leave
         self._excuse_outage(ctx)
         members = {member.key: member for member in ctx.room().members()}
@@ -381,6 +392,7 @@ class RankedMatch(RoomObject):
         return {self.ranked_seats[key]["team"] for key in self.ranked_unsettled}
 
     def _lineup(self) -> list[list[str]]:
+        """Return the member keys of each team."""
         teams: dict[int, list[str]] = {}
         for key, seat in self.ranked_seats.items():
             teams.setdefault(seat["team"], []).append(key)

@@ -61,19 +61,19 @@ class Queues(Part):
 
     @part.kind("queue", undo="skip")
     class Queue(TimerOwner):
-        is_sweeping: bool = False
-        has_paused: bool = False
+        is_sweeping: bool = False  # whether the timer "sweep" is set; otherwise `clock` stands still
+        has_paused: bool = False  # whether any ticket may have an `expires`
         clock: float = 0.0
-        woke_at: float = 0.0  # the Unix time at which `clock` was right
+        woke_at: float = 0.0  # the Unix time at which `clock` was right; 0 in a new queue
         withdrawn: list[str] = []  # searches that had no ticket when they were withdrawn
 
     @part.kind("ticket", index=["key", "queue", "rating", "expires"], undo="skip")
     class Ticket(Object):
         key: str
         queue: str
-        size: int
-        since: float = 0.0
-        expires: float | None = None
+        size: int  # the number of entrants when it is complete
+        since: float = 0.0  # when it began to wait, on the queue's clock
+        expires: float | None = None  # on the queue's clock; None unless a player is missing
         rating: float | None = None  # None hides the ticket from sweeps while a player is missing
         entrants: list[Entrant] = []  # copied for each object
         reported_at: dict[str, float] = {}  # of each search's last `set_online`
@@ -202,6 +202,11 @@ class Queues(Part):
     def _match_page(
         self, ctx: Context, me: Queue, after: tuple[float, str] | None, carried: list[str]
     ) -> None:
+        """Match one page of tickets, and bring the timer forward if the sweep has more to do.
+
+        `after` has the rating and the ID of the previous page's last ticket, or is None on the first page.
+        `carried` has the IDs of that page's highest unmatched tickets.
+        """
         ready = {"queue": me.named, "rating >": float("-inf")}
         page = ctx.objects.query(self.Ticket, where=ready, order_by="rating", limit=PAGE_TICKETS, after=after)
         timer = ctx.timer("sweep")
@@ -275,6 +280,7 @@ def _draw_sides(ctx: Context, teams: list[list[Queues.Ticket]]) -> list[Pairing]
 
 
 def _clock(ctx: Context, queue: Queues.Queue) -> float:
+    """Return the queue's time. A step is capped, so that a jump of the Unix time expires no tickets."""
     if not queue.is_sweeping:
         return queue.clock
     elapsed_s = ctx.now - queue.woke_at - ctx._stopped_s(queue.woke_at)

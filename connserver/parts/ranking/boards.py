@@ -104,7 +104,9 @@ class Boards(Part):
         self._review_s = review_s
         self._award = award
         self._start_over = start_over
+        """Takes a board and a player, and has the standing submit a score again in the board's epoch."""
         self._forget_scores = forget_scores
+        """Takes a season and its new epoch, and has all standings forget their scores of earlier epochs."""
         self._score_steps = score_steps
         """Returns the handlers that take a score to `move`, each with the argument that dates it."""
         self._has_sums = has_sums
@@ -147,6 +149,8 @@ class Boards(Part):
 
         The moves and removals of a row have the same result in any order. `score` is the player's total, and
         `given` the score that was submitted. `has_then` marks a call that a release before 0.6.0 has stored.
+
+        The last item of a key, as in `place[2]`, is the player's name.
         """
         was_just_created = not me.season
         if was_just_created and season < self.season(ctx, previous=True):
@@ -275,6 +279,7 @@ class Boards(Part):
         if are_keys_known:
             return None  # the standing would have sent the key of any row
         stop = min(scan, len(board.pages))
+        # A batch starts at a multiple of SCAN_PAGES, so the scan meets each multiple of PAUSE_AFTER_PAGES.
         start = max(0, stop - 1) // SCAN_PAGES * SCAN_PAGES
         key = order.search(place[2], range(start, stop))
         if key is None and start:
@@ -408,7 +413,7 @@ class Boards(Part):
             return
         for row in order.rows(board.paid, count):
             self._award(ctx, board.season, row["name"], row["place"], row["score"])
-        board.paid += BATCH_SIZE
+        board.paid += BATCH_SIZE  # after the last batch, it can exceed `prizes`
 
     def _prize_time(self, board: Board) -> float:
         assert self._seasons is not None
@@ -477,5 +482,5 @@ class Boards(Part):
                 picture=page.pictures[offset],
                 sent_at=page.times[offset],
             )
-            page.times[offset] = 0.0
+            page.times[offset] = 0.0  # so that the next batch skips this row
         return len(newer) > BATCH_SIZE

@@ -23,7 +23,9 @@ from weakref import WeakSet
 from connserver.plugin.imports.names import ROOT, StandIn, own_prefix
 
 _active: dict[str, PluginPackage] = {}
+"""The version of each plugin that `activate` has chosen, by the full name of its package."""
 _packages: WeakSet[PluginPackage] = WeakSet()
+"""All versions that have not been discarded."""
 _preferred: ContextVar[tuple[PluginPackage, ...]] = ContextVar("preferred packages", default=())
 
 source_locators: list[Callable[[PluginPackage], Path]] = []
@@ -46,18 +48,25 @@ class PluginPackage:
         """The full names of the modules that it has imported by another name, such as `rules`."""
         self.runs_init = runs_init
         self._locks: dict[str, threading.RLock] = {}
+        """A lock for each module whose import was attempted. `discard` relies on it for their names."""
         self._prefixes: dict[str, tuple[str, str] | None] = {}
+        """A cache of `own_prefix`, by the imported name. None stands for a library."""
         _packages.add(self)
 
     def own_name(self, name: str) -> str | None:
         """Return the full name of the module that an absolute import means, or None if it is a library."""
         if f"{name}.".startswith(f"{self.name}."):
             return name
+        # A name that was taken for a library is examined again until one has been imported, because the
+        # plugin may have added a directory to `sys.path` since.
         is_imported = not isinstance(sys.modules.get(name), StandIn | None)
         if name not in self._prefixes or (self._prefixes[name] is None and not is_imported):
             self._prefixes[name] = own_prefix(name, self.folder, self.plugin_name)
         prefix = self._prefixes[name]
-        return None if prefix is None else f"{self.name}{prefix[1]}{name.removeprefix(prefix[0])}"
+        if prefix is None:
+            return None
+        written, replacement = prefix
+        return f"{self.name}{replacement}{name.removeprefix(written)}"
 
     def import_module(self, name: str) -> ModuleType:
         """Return a module by its full name, after importing it and its parents if necessary."""
@@ -218,7 +227,7 @@ def _callers() -> Iterator[PluginPackage]:
 def adopt_from_parent() -> None:
     """In a child of `multiprocessing`, make the plugins of its parent importable."""
     for entry in map(Path, list(sys.path)):
-        name = entry.name[1:-1]
+        name = entry.name[1:-1]  # without the angle brackets of `_path_marker`
         if entry.name.startswith(f"<{ROOT}.") and name not in _active:
             PluginPackage(name.removeprefix(f"{ROOT}."), entry.parent, {}).activate()
 
@@ -237,8 +246,9 @@ class ModuleProxy(StandIn):
 
 
 def _target(proxy: ModuleProxy) -> ModuleType:
+    """Return the module that a proxy stands for in the calling code, or an empty one."""
     name: str = ModuleType.__getattribute__(proxy, "__name__")
-    if not name.startswith(f"{ROOT}."):
+    if not name.startswith(f"{ROOT}."):  # an alias, such as `rules`
         for each in (*_callers(), *_active.values()):
             if (full_name := each.aliases.get(name, "")) in each.modules:
                 return each.modules[full_name]

@@ -83,6 +83,7 @@ class GlobalsSnapshot:
         self._package = package
         self._modules = list(package.modules.values())
         self._references = None
+        """Each reachable object with what it referred to, or None if they could not all be inspected."""
         with suppress(Exception):  # a game must load even if one of its metaclasses raises
             self._references = self._collect()
 
@@ -97,6 +98,7 @@ class GlobalsSnapshot:
         return False
 
     def _collect(self) -> list[tuple[object, list[object]]] | None:
+        """Return the value of `_references`: None if an object is opaque, or if there are too many."""
         collected: list[tuple[object, list[object]]] = []
         pending: list[object] = [*self._modules]
         seen: set[int] = set()
@@ -137,6 +139,7 @@ def is_constant_type(cls: type) -> bool:
 
 
 def _is_opaque(cls: type) -> bool:
+    """Whether instances can change without a change of their references, like a buffer or an iterator."""
     if issubclass(cls, type):
         return False
     if issubclass(cls, bytearray | memoryview) or hasattr(cls, "__next__"):
@@ -157,6 +160,7 @@ def _is_library_cache(cached: Any) -> bool:
 
 
 def _references_of(value: Any) -> list[object]:
+    """Return what an object refers to. `has_changed` compares the items by position and identity."""
     cls = type(value)
     if issubclass(cls, ModuleType | type | Flag):
         return [each for item in vars(value).copy().items() if item[0] not in _IGNORED_KEYS for each in item]
@@ -168,4 +172,5 @@ def _references_of(value: Any) -> list[object]:
         with suppress(AttributeError, TypeError):  # Python creates it on first use, which is no change
             object.__getattribute__(value, "__dict__")
     references = gc.get_referents(value)
+    # The garbage collector skips the keys of a dict if they are all strings.
     return [*references, *dict.keys(value)] if issubclass(cls, dict) else references

@@ -105,14 +105,14 @@ def _check_declaration(version: str, encoding: str | None, standalone: int) -> N
 class _Element:
     """An open element. `members` starts with its attributes. `key`, if set, replaces its name."""
 
-    __slots__ = ("attributes", "has_children", "key", "mark", "members", "text")
+    __slots__ = ("attribute_count", "has_children", "key", "mark", "members", "text")
 
     def __init__(self, members: dict[str, Any], mark: str | None, key: str | None) -> None:
         self.members: dict[str, Value] = members
-        self.attributes = len(members)
+        self.attribute_count = len(members)
         self.has_children = False
         self.key = key
-        self.mark = mark
+        self.mark = mark  # one of _MARKS, or None if the content decides the type
         self.text = ""
 
 
@@ -122,10 +122,10 @@ class _Reader:
     __slots__ = ("fields", "levels", "message", "open")
 
     def __init__(self, levels: int, fields: int) -> None:
-        self.levels = levels
-        self.fields = fields
+        self.levels = levels  # the maximum depth
+        self.fields = fields  # the maximum size of one map
         self.message: Message = {}
-        self.open: list[_Element] = []
+        self.open: list[_Element] = []  # the root first
 
     def start(self, name: str, attributes: dict[str, str]) -> None:
         """An element begins. Its attributes are the first members of its value."""
@@ -191,7 +191,7 @@ class _Reader:
         first = siblings[name]
         if type(first) is Siblings:
             first.append(value)
-        elif name in list(siblings)[: parent.attributes]:
+        elif name in list(siblings)[: parent.attribute_count]:
             raise ClientError(
                 "bad_message", f"the name {shown(name)} occurs twice, as attribute and as element"
             )
@@ -206,7 +206,7 @@ def _value_of(element: _Element, name: str) -> Value:
         raise _mixed(element.text)
     if mark == "null" and not members:
         return None
-    if mark != "map" and not element.attributes and "_" in members and len(members) == 1:
+    if mark != "map" and not element.attribute_count and "_" in members and len(members) == 1:
         items = members["_"]
         if mark == "null":
             raise ClientError("bad_message", f"{shown(name)} is marked as null but has items")
@@ -241,7 +241,11 @@ _ATTRIBUTE_ESCAPES: Final = _TEXT_ESCAPES | {ord('"'): "&quot;", ord("\t"): "&#9
 
 
 def _write_members(tag: str, members: dict[str, Value], out: list[str], reserved: frozenset[str]) -> None:
-    """Write the fields of an open `<tag`, and close it."""
+    """Write the fields of an open `<tag`, and close it.
+
+    `reserved` is _ROOT_CHILDREN for the message itself and _CHILDREN for a nested map, and also tells the two
+    apart.
+    """
     children: list[tuple[str, Value]] = []
     for name, value in members.items():
         if (

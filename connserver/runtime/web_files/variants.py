@@ -33,6 +33,9 @@ T = TypeVar("T")
 CACHE_BYTES: Final = 128 << 20
 ENTRY_BYTES: Final = 1_024
 """The cost of a cache entry, without its content."""
+GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
+MAX_COMPRESSED_PERCENT: Final = 95
+"""A plain file is served compressed only if that shrinks it to this share of its size."""
 
 
 class SlowWork(Exception):
@@ -64,6 +67,7 @@ class Variants:
     def __init__(self) -> None:
         self._lock = Lock()
         self._cache: OrderedDict[Hashable, tuple[object, int]] = OrderedDict()
+        """Each result with its cost in bytes, the least recently used first."""
         self._cached_bytes = 0
         self._in_use: WeakValueDictionary[Hashable, Content] = WeakValueDictionary()
         """What downloads still hold, so that they share one descriptor or copy even after an eviction."""
@@ -92,7 +96,9 @@ class Variants:
         """The decoded content followed by `suffix`, in the coding "gzip" or "". None if the source cannot be
         decoded or is larger than PAGE_BYTES, if the result is, or if gzip does not shrink a plain file."""
         key = (source.digest, source.encoding, suffix, encoding)
-        limit = PAGE_BYTES if source.encoding or not encoding else source.content.size * 95 // 100
+        limit = PAGE_BYTES
+        if encoding and not source.encoding:
+            limit = source.content.size * MAX_COMPRESSED_PERCENT // 100
 
         def compute() -> Variant | None:
             content = self._in_use.get(key)
@@ -152,7 +158,7 @@ def _collect(chunks: Iterable[bytes], limit: int) -> MemoryContent | None:
 
 
 def _compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    compressor = zlib.compressobj(wbits=31)
+    compressor = zlib.compressobj(wbits=GZIP_WBITS)
     yield from map(compressor.compress, chunks)
     yield compressor.flush()
 
@@ -168,7 +174,7 @@ def _decode(source: Variant) -> Iterator[bytes]:
 
 
 def _decode_gzip(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    decoder = zlib.decompressobj(wbits=31)
+    decoder = zlib.decompressobj(wbits=GZIP_WBITS)
     for chunk in chunks:
         yield decoder.decompress(chunk, CHUNK_BYTES)
         while not decoder.eof and (data := decoder.decompress(decoder.unconsumed_tail, CHUNK_BYTES)):

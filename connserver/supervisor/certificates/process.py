@@ -75,8 +75,8 @@ class CertificateJob:
         self._file = file
         self._attempts_file = file.with_suffix(".attempts")
         self._server: WebServer | None = None
-        self._suggested_at = inf
-        self._ask_at = -inf
+        self._suggested_at = inf  # the authority's time for the renewal; inf if it has named none
+        self._ask_at = -inf  # when to ask for that time again
         self._attempts = Attempts()
         with suppress(OSError, msgspec.DecodeError):
             self._attempts = msgspec.json.decode(self._attempts_file.read_bytes(), type=Attempts)
@@ -91,6 +91,8 @@ class CertificateJob:
         is_lost = not end and not self._attempts.failures  # someone has deleted the file
         try:
             self._prepare_account()
+            # Without a certificate the first condition holds, so `_suggested_time` never reads a missing
+            # file.
             is_due = now >= start + RENEW_AFTER * (end - start) or now >= self._suggested_time(now)
             if is_due and self._attempts.allows_next(now, retry_now=retry_now or is_lost):
                 self._request(now)
