@@ -39,6 +39,7 @@ MIN_PARKED_PERIOD_S: Final = 60.0
 ROUNDING_S: Final = 0.001
 """Retries count in world time. One that came just before its period would be followed by a second run."""
 UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument", "quarantined"})
+"""The errors with which a timer counts as `held`."""
 
 
 class TimerRuns:
@@ -54,6 +55,7 @@ class TimerRuns:
         self._calls = calls
         self._outcomes = outcomes
         self._running: Timer | None = None
+        """The timer whose handler is running, until `is_new` has given its place to another one."""
         self._router = router
         self._turn = turn
         self._order = outcomes.executor.timer_order
@@ -165,7 +167,11 @@ class TimerRuns:
         return outcome
 
     def is_new(self, change: SetTimer) -> bool:
-        """Whether setting a timer adds one. A running timer can pass its place on, as from dusk to dawn."""
+        """Whether setting a timer adds one.
+
+        A running timer that does not repeat frees its place, as when "dusk" sets "dawn". The first call in
+        its handler takes that place, so a second call with the same change can have another result.
+        """
         if self._running is not None and not self._running.every_s:
             self._running = None
             return False
@@ -210,6 +216,7 @@ class _DueTimer(Work):
     runs: TimerRuns
     timer: Timer
     count: int
+    """How often the timer has failed so far."""
 
     @property
     def failures(self) -> int:

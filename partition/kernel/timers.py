@@ -94,7 +94,7 @@ class Timers:
 
     A timer is stored in its object's partition. A partition's timers are decoded when one of them is needed,
     and dropped once the store has packed them. An unread partition has one entry in the queue: its first due
-    time with its local id 0, which sorts before its timers.
+    time with its local id 0, which sorts before its timers. `oid >> 48` is an inlined `partition_of`.
     """
 
     def __init__(
@@ -115,6 +115,7 @@ class Timers:
         self._dispatcher = dispatcher
         due_times = self._due_times = dispatcher.store.due_times
         self._by_target: dict[int, dict[str, Timer]] = {}
+        """The decoded timers, by their object and name."""
         self._by_oid: dict[int, Timer] = {}
         self._by_partition: dict[int, set[int]] = {}
         """The ids of the decoded timers."""
@@ -124,6 +125,7 @@ class Timers:
         """The partitions that the store has packed, for `drop_idle`."""
         due_times.on_idle = self._idle.add
         self._queue: list[tuple[float, int]] = []
+        """A heap of (due time, timer ID). Cancelled and replaced timers leave stale entries in it."""
         self._waiting: set[int] = set()
         """The overdue timers that the executor keeps, and that are therefore not queued."""
         self._in_order: dict[int, list[Timer]] = {}
@@ -164,6 +166,7 @@ class Timers:
             yield len(self._by_partition.get(partition, ()))
 
     def _read_partition(self, partition: int) -> None:
+        """Decode and queue a partition's timers, if it is unread."""
         if partition not in self._unread:
             return
         self.drop_idle(2)  # so that a burst of reads frees as much as it takes
@@ -302,6 +305,7 @@ class Timers:
             self._compact()
 
     def _pause_if_needed(self, target: int) -> bool:
+        """Return whether an object's timers are paused, and if so, remember it for `unpause`."""
         if not self._is_paused(target):
             return False
         self._paused.add(target)
@@ -378,6 +382,7 @@ class Timers:
     def _index(self, timer: Timer) -> None:
         if timer.target in self._in_order:
             if (former := self._by_oid.get(timer.oid)) is not None:
+                # The new timer may have another position, so the former one has to leave the order.
                 self.let_overtake(former)
             insort(self._in_order[timer.target], timer, key=_position_of)
         self._by_target.setdefault(timer.target, {})[timer.name] = timer

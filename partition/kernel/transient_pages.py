@@ -49,7 +49,8 @@ class MapPages:
         self.pages: dict[int, dict[Any, bytes]] = {}
         """The entries of each page, in order: key → the packed key and value."""
         self._positions: dict[Any, int] = {}
-        self._next = 0
+        """By key. They ascend in the map's order, with gaps. A key's page is `position // PAGE_ENTRIES`."""
+        self._next_position = 0
 
     def update(self, value: dict[Any, Any], keys: Set[Any] | None) -> set[int]:
         """Follow changes of these keys (None: of any); returns the pages that may have changed."""
@@ -58,13 +59,14 @@ class MapPages:
         if keys is None:
             keys = positions.keys() | present
         changed = {positions[key] // PAGE_ENTRIES for key in keys if key in positions}
+        # The keys whose entries must be packed again.
         outdated = present & keys
         for key in keys - outdated:
             if key in positions:
                 self._remove(key)
         # A key that is new, or was removed and added again, is in the run of changed keys at the map's end.
         tail = []
-        last = -1
+        last = -1  # the position of the preceding key, or -1 at the start of the map
         for key in reversed(present):
             if key not in keys and key in positions:
                 last = positions[key]
@@ -72,12 +74,12 @@ class MapPages:
             tail.append(key)
         for key in reversed(tail):
             position = positions.get(key, -1)
-            if position <= last:
+            if position <= last:  # the key is new, or its old position would break the order
                 if position >= 0:
                     self._remove(key)
-                position = positions[key] = self._next
-                self._next += 1
-                self.pages.setdefault(position // PAGE_ENTRIES, {})[key] = b""
+                position = positions[key] = self._next_position
+                self._next_position += 1
+                self.pages.setdefault(position // PAGE_ENTRIES, {})[key] = b""  # packed below
                 outdated.add(key)
                 changed.add(position // PAGE_ENTRIES)
             last = position
@@ -101,7 +103,9 @@ class PagedSnapshot:
         self.size = 0
         self._oid = oid
         self._maps: dict[str, MapPages] = {}
+        """The fields that are split into pages."""
         self._live: object = None
+        """The instance that `_maps` and `_schema` describe; None before the first call of `changes`."""
         self._schema = 0
 
     def changes(

@@ -75,11 +75,13 @@ class Transients:
         self._unpaged: dict[int, int] = {}
         """Object id → id of its snapshot, if that is one object."""
         self._paged: dict[int, PagedSnapshot] = {}
+        """Object id → its snapshot, if that is split into parts."""
         self.too_large: set[int] = set()
         """Objects that have no snapshot because of a size limit, and have been reported."""
         self._indexed: set[int] | None = set()
         """The partitions whose snapshots are in `_unpaged` and `_paged`; None means all."""
         self.is_converting = False
+        """Whether any partition may still need `open`."""
         self._opened_for: dict[int, Kinds] = {}
         """The kinds for which each partition was opened since the last scan ended."""
         self._scanned_for = Kinds()
@@ -196,11 +198,12 @@ class Transients:
             self._convert_together(partition, sorted(outdated))
 
     def _convert_together(self, partition: int, oids: Iterable[int]) -> None:
+        """Convert objects of one partition. If that stores anything, save their snapshots with it."""
         turn = self._objects.turn
         store = self._store
         writes = turn.writes
         # The handler that opens the partition may already have consumed a timer, which is its own change.
-        of_handler = dict(store.previous_images or {})
+        handler_images = dict(store.previous_images or {})
         if store.previous_images:
             store.previous_images.clear()
         for oid in oids:
@@ -213,7 +216,7 @@ class Transients:
                 # Otherwise the history would attribute the new images to the next player who calls a method.
                 self._dispatcher.causes.add(SYSTEM_CALLER, "plugin reload")
         if store.previous_images is not None:
-            store.previous_images.update(of_handler)
+            store.previous_images.update(handler_images)
 
     def _convert_object(self, oid: int) -> None:
         store = self._store
@@ -347,6 +350,7 @@ class Transients:
         return large
 
     def _save_large(self, oid: int, data: bytes) -> None:
+        """Save a packed snapshot that `_save_small` has left: in parts, whole, or not if over a limit."""
         snapshot = self._unpaged.get(oid)
         state = self._store.transients_of(oid)
         assert state is not None

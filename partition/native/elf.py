@@ -15,20 +15,26 @@ from msgspec import Struct
 
 from connserver.limits import NATIVE_SYMBOLS
 
+# Elf64_Ehdr, Elf64_Phdr, Elf64_Dyn and Elf64_Sym. These and the numbers below are from <elf.h>.
 _HEADER: Final = struct.Struct("<16sHHIQQQIHHHHHH")
 _SEGMENT: Final = struct.Struct("<IIQQQQQQ")
 _DYNAMIC: Final = struct.Struct("<qQ")
 _SYMBOL: Final = struct.Struct("<IBBHQQ")
 
 _MACHINES: Final = {"x86_64": 62, "aarch64": 183, "riscv64": 243, "ppc64le": 21}
-_SHARED: Final = 3
+_SHARED: Final = 3  # ET_DYN
 _PT_LOAD, _PT_DYNAMIC = 1, 2
+# The tags of the dynamic section (DT_…).
 _NEEDED, _HASH, _STRTAB, _SYMTAB, _STRSZ, _SONAME, _RPATH = 1, 4, 5, 6, 10, 14, 15
 _RUNPATH, _GNU_HASH, _FLAGS_1 = 29, 0x6FFFFEF5, 0x6FFFFFFB
 _DF_1_GLOBAL, _DF_1_PIE = 0x2, 0x08000000
 _GLOBAL, _WEAK, _UNIQUE = 1, 2, 10
 _BINDINGS: Final = frozenset({_GLOBAL, _WEAK, _UNIQUE})
-_VISIBLE: Final = frozenset({0, 3})
+_VISIBLE: Final = frozenset({0, 3})  # STV_DEFAULT and STV_PROTECTED
+_ELFCLASS64: Final = 2
+_ELFDATA2LSB: Final = 1
+_DT_NULL: Final = 0
+_SHN_UNDEF: Final = 0
 _MAX_DYNAMIC_ENTRIES: Final = 4096
 _MAX_NAME_BYTES: Final = 65_536
 
@@ -64,12 +70,13 @@ class _Reader:
         self._data = data
         self._machine = machine
         self._loads: list[tuple[int, int, int]] = []
+        """The virtual address, file offset and size in the file of each loadable segment."""
         self._strings_offset = 0
         self._strings_size = 0
 
     def read(self) -> Elf:
         dynamic = self._dynamic()
-        tags = dict(reversed(dynamic))
+        tags = dict(reversed(dynamic))  # the first entry with a tag wins
         for tag, what in ((_STRTAB, "names"), (_SYMTAB, "symbols"), (_STRSZ, "names")):
             if tag not in tags:
                 raise ValueError(f"the library's dynamic section has no table of {what}")
@@ -91,12 +98,13 @@ class _Reader:
         )
 
     def _dynamic(self) -> list[tuple[int, int]]:
+        """Check the headers, fill `_loads`, and return the (tag, value) pairs of the dynamic section."""
         ident, kind, machine, _, _, segments_offset, *_, size, count, _, _, _ = _HEADER.unpack_from(
             self._data
         )
         if ident[:4] != b"\x7fELF":
             raise ValueError("the file is not a shared library (ELF)")
-        if ident[4] != 2 or ident[5] != 1 or sys.byteorder != "little":
+        if ident[4] != _ELFCLASS64 or ident[5] != _ELFDATA2LSB or sys.byteorder != "little":
             raise ValueError("the library must be for a 64-bit little-endian machine")
         if machine != _MACHINES.get(self._machine, machine):
             raise ValueError(
@@ -121,12 +129,13 @@ class _Reader:
         entries = []
         for number in range(min(dynamic[1] // _DYNAMIC.size, _MAX_DYNAMIC_ENTRIES)):
             tag, value = _DYNAMIC.unpack_from(self._data, dynamic[0] + number * _DYNAMIC.size)
-            if tag == 0:
+            if tag == _DT_NULL:
                 break
             entries.append((tag, value))
         return entries
 
     def _offset(self, address: int) -> int:
+        """Translate a virtual address to a file offset."""
         for start, offset, size in self._loads:
             if start <= address < start + size:
                 return offset + address - start
@@ -151,7 +160,7 @@ class _Reader:
                 self._data, position + number * _SYMBOL.size
             )
             binding, visibility = info >> 4, other & 3
-            if section == 0 or binding not in _BINDINGS or visibility not in _VISIBLE:
+            if section == _SHN_UNDEF or binding not in _BINDINGS or visibility not in _VISIBLE:
                 continue
             exports.add(self._string(name))
             if binding == _UNIQUE:
@@ -168,6 +177,12 @@ class _Reader:
         return range(0)
 
     def _gnu_hash(self, position: int) -> range:
+        """Return the indexes of the symbols in a GNU hash table, which does not store their number.
+
+        The table has a 16-byte header, a Bloom filter of 8-byte words, and 4 bytes for each bucket and then
+        for each symbol from `first` on. A bucket has the index at which its chain starts. The lowest bit of a
+        symbol's word ends a chain, so the last symbol is at the end of the last chain.
+        """
         buckets, first, bloom, _ = struct.unpack_from("<IIII", self._data, position)
         if buckets > NATIVE_SYMBOLS or bloom > NATIVE_SYMBOLS:
             raise ValueError("the file is damaged: the size of its hash table is invalid")

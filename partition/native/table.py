@@ -31,18 +31,25 @@ Run: TypeAlias = Callable[[Any, int, bytes], Any]
 """(context, me, arguments) → what the method returned; see `_return_value`."""
 
 FieldRow: TypeAlias = tuple[bytes, bytes, int, bytes, bool]
+"""Name, type, flags, packed default, and whether there is a default."""
 KindRow: TypeAlias = tuple[bytes, int, list[FieldRow]]
+"""Name, schema and fields."""
 ArgumentRow: TypeAlias = tuple[bytes, bytes, bytes, bool]
+"""Name, type, packed default, and whether there is a default."""
 MethodRow: TypeAlias = tuple[bytes, int, int, bytes, list[ArgumentRow], list[bytes], float, bytes, Run]
+"""Name, type, flags, the kind of `me` (empty for any), arguments, roles, Hz, packed `where`, and code."""
 MigrationRow: TypeAlias = tuple[bytes, int, int, Run]
+"""Kind, target schema, 1 for down or 0 for up, and code."""
 RoomRow: TypeAlias = tuple[bytes, int]
+"""Name and flags."""
 Table: TypeAlias = tuple[bytes, bytes, list[KindRow], list[MethodRow], list[MigrationRow], list[RoomRow]]
 """A library's declarations: name, version, kinds, methods, migrations, rooms; see connserver.h."""
 
-TRANSIENT, INDEX, UNIQUE = 1, 2, 4
-CLIENT, INTERNAL, EVERY, ON_JOIN, ON_LEAVE, ON_EXPIRE = range(1, 7)
-CREATE, RESULT = 1, 2
-CLOSED = 1
+# These numbers must match connserver.h.
+TRANSIENT, INDEX, UNIQUE = 1, 2, 4  # flags of a field
+CLIENT, INTERNAL, EVERY, ON_JOIN, ON_LEAVE, ON_EXPIRE = range(1, 7)  # types of methods
+CREATE, RESULT = 1, 2  # flags of an internal method
+CLOSED = 1  # flag of a room
 NO_ARGUMENTS: Final = pack([])
 
 TYPES: Final[dict[str, Any]] = {

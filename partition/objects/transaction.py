@@ -81,10 +81,14 @@ class Transaction(Struct, eq=False):
     missing_reading: Blocked | None = None
     """It was raised in the callback, which must not commit even if it has caught the error."""
     _touched: dict[int, Draft] = msgspec.field(default_factory=dict)
+    """The existing objects that the callback has got and not deleted, by their stored IDs."""
     _created: dict[int, tuple[Kind, Object]] = msgspec.field(default_factory=dict)
     _deleted: dict[int, Draft] = msgspec.field(default_factory=dict)
+    """An ID is also in `_created` if the callback has created the object again."""
     _id_images: list[Image] = msgspec.field(default_factory=list)
+    """The images of the partition's ID counter that must commit with the new objects."""
     _id_mark: IdRange | None = None
+    """Where a rollback resets the allocation of IDs to; None until the first new ID."""
     _read_only_reason: str = ""
     """Why the callback must not have changed anything, or ""."""
 
@@ -109,6 +113,7 @@ class Transaction(Struct, eq=False):
         return live
 
     def _take_cached(self, live: Object) -> dict[str, Any]:
+        """Remove and return the values of an object's cached properties, which the last commit has saved."""
         kind = self._kinds.with_instances.get(type(live))
         if kind is None or not kind.cached:
             return {}
@@ -277,7 +282,7 @@ class Transaction(Struct, eq=False):
         Raises ValueError or TypeError for a value that cannot be stored, and ClientError if a unique value is
         taken (`conflict`) or there is not enough `memory` (`too_large`). After an exception, call
         `roll_back`. If `is_applied` is set, though, the store is partly changed and the process must exit.
-        `effects` is what the handler stores besides objects.
+        `effects` is what the handler stores besides objects. For `begun`, see `MemoryLimit.check`.
         """
         touched = self._touched
         with_instances = self._make_plain() if self._kinds.with_instances else ()

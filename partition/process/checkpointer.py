@@ -62,17 +62,21 @@ class Checkpointer:
         self._group = group
         self._run = run
         self._write_at = inf
+        """When the next attempt to write is due; infinity if none is planned."""
         self._written_at = -inf
         self._is_outdated = True
         """A checkpoint of an earlier process counts as outdated, because its age and plugins are unknown."""
         self._now = 0.0
+        """The time of the last `update`."""
         self._log_head = 0
         self._is_busy = False
+        """Whether a thread is writing, verifying or deleting. Only one runs at a time."""
         self._may_have_files = True
+        """False from the deletion of all checkpoints until the next write, to save listing them."""
         self._intact: tuple[int, ...] | None = None
         """The fingerprint of the file that this process has written or verified."""
-        self._verified: tuple[int, ...] | None = None
-        """That of the last file that it has tried to verify."""
+        self._last_checked: tuple[int, ...] | None = None
+        """The fingerprint of the last file that was checked, so that a damaged one is read only once."""
 
     def loadable(self) -> list[Checkpoint]:
         """The checkpoints that the log reaches. If the log was lost, only the archive has what followed."""
@@ -95,9 +99,9 @@ class Checkpointer:
         fingerprint = newest.fingerprint() if newest else ()
         self.saved = newest if fingerprint == self._intact else None
         # An earlier process has written the file, or something has changed it since.
-        is_unchecked = fingerprint not in ((), self._intact, self._verified)
+        is_unchecked = fingerprint not in ((), self._intact, self._last_checked)
         if newest and is_unchecked:
-            self._verified = fingerprint
+            self._last_checked = fingerprint
             self._start(lambda: self._verify(newest))
             return
         if take_snapshot is None:
@@ -153,7 +157,7 @@ class Checkpointer:
     def _verify(self, checkpoint: Checkpoint) -> None:
         for _ in checkpoint.read():
             pass
-        self._intact = self._verified
+        self._intact = self._last_checked
         self.saved = checkpoint
 
     def _save(self, role: Role, op: int, images: Iterable[Image]) -> None:

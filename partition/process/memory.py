@@ -23,6 +23,7 @@ _SPARE_BYTES = 100_000
 HEAP_CHECK_SHARE = 0.02
 """The part of the time that may go into measuring the free heap, which is slow if it is fragmented."""
 TRIM_BYTES = 8 << 20
+"""The heap is trimmed when its free part has grown by more than this since the last trim."""
 FREE_DELAY_S = 3.0
 """A demoted worker frees its primary's state after this time, when the handoff or split is over."""
 
@@ -53,49 +54,62 @@ class ProcessMemory:
 
     def __init__(self, mebibytes: int, what: str) -> None:
         self.admission: MemoryLimit | None = None
+        """None without a limit."""
         self._spare = bytearray(_SPARE_BYTES)
-        self._allowed = self._free = self._trimmed = 0
+        """Freed by `remove_limit`, because even lifting the limit needs memory."""
+        self._ceiling = 0
+        """The limit plus its overdraft, in bytes, as far as the system grants it; 0 without a limit."""
+        self._returned = 0
+        """The bytes of heap that the system has got back, but that `system.used_memory` still counts."""
+        self._free_after_trim = 0
+        """The smallest free heap since the last trim, in bytes; 0 before a trim, and far from the limit."""
         self._check_at = 0.0
+        """The monotonic time from which the free heap may be measured again."""
         self._demoted_at = inf
+        """The monotonic time of the demotion; infinity if no former primary's state awaits collection."""
         if wanted := mebibytes << 20:
-            allowed = self._allowed = system.set_memory_limit(wanted + overdraft(wanted))
+            allowed = self._ceiling = system.set_memory_limit(wanted + overdraft(wanted))
             limit = wanted
             if allowed != wanted + overdraft(wanted):  # the system allows this process less
                 limit = allowed - overdraft(allowed)
             self.admission = MemoryLimit(limit, self._measure, what)
 
     def _measure(self) -> int:
+        """Return the bytes that count against the limit. Near the limit, this may also trim the heap."""
         used = system.used_memory()
-        began = time.monotonic()
-        if used < self._allowed // 2:
-            self._free = self._trimmed = 0
-        elif began >= self._check_at:
-            cpu_s = time.thread_time()
+        now = time.monotonic()
+        is_far_from_limit = used < self._ceiling // 2
+        if is_far_from_limit:
+            self._returned = self._free_after_trim = 0
+        elif now >= self._check_at:
+            cpu_before_s = time.thread_time()
             free = system.free_heap()
-            self._check_at = began + (time.thread_time() - cpu_s) / HEAP_CHECK_SHARE
-            self._trimmed = min(self._trimmed, free)
-            if free > self._trimmed + TRIM_BYTES:
+            check_cost_s = time.thread_time() - cpu_before_s
+            self._check_at = now + check_cost_s / HEAP_CHECK_SHARE
+            # If the free heap has shrunk, trimmed pages may be in use again.
+            self._free_after_trim = min(self._free_after_trim, free)
+            if free > self._free_after_trim + TRIM_BYTES:
                 system.trim_heap()
                 used = system.used_memory()
-                self._trimmed = system.free_heap()
-            # Gaps that are smaller than a page stay resident.
-            self._free = 0
-            if self._trimmed:
+                self._free_after_trim = system.free_heap()
+            # Not all of the free heap has been returned: gaps that are smaller than a page stay resident.
+            self._returned = 0
+            if self._free_after_trim:
                 not_resident = max(used - system.resident_memory(), 0)
-                self._free = min(self._trimmed, not_resident)
-        return used - self._free
+                self._returned = min(self._free_after_trim, not_resident)
+        return used - self._returned
 
     def update_limit(self) -> None:
         """Have the kernel allow for the free heap too, as of the last measurement."""
-        if self._allowed:
-            system.set_memory_limit(self._allowed + self._free)
+        if self._ceiling:
+            system.set_memory_limit(self._ceiling + self._returned)
 
     def on_demoted(self) -> None:
         """Note that a primary's state has become garbage. It has cycles, and is frozen."""
         self._demoted_at = time.monotonic()
 
     def free_former_primary(self, after_s: float = 0.0) -> None:
-        """Make a full collection if the worker was demoted at least so long ago, and has made none since."""
+        """Make one full collection after each demotion, once at least `after_s` have passed."""
         if time.monotonic() - self._demoted_at >= after_s:
             self._demoted_at = inf
             gc.unfreeze()
@@ -104,5 +118,5 @@ class ProcessMemory:
 
     def remove_limit(self) -> None:
         """Lift the limit, so that the process can still log its exit when it is out of memory."""
-        self._spare.clear()  # for the next line
+        self._spare.clear()
         system.remove_memory_limit()

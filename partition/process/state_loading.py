@@ -95,7 +95,9 @@ class StateLoader:
         """Whether the archive belonged to another cluster when it was last read."""
         self._access = access
         self._routed: asyncio.Future[None] | None = None
+        """Ends the pause between two attempts early, when a route changes."""
         self._changing_until = 0.0
+        """The loop time until which FAST_RETRY_S applies."""
         self._group = group
         self._endpoint = endpoint
         self._route = route
@@ -254,6 +256,7 @@ class StateLoader:
         copied = snapshot.fixed()
         store.load(copied)
         self._on_prepared(store)
+        # The objects with fixed IDs were added only for loading the plugins, so delete them again.
         store.load(Image(image.oid, image.kind, image.schema, None) for image in copied)
         self._prepared = store, snapshot.round
 

@@ -93,8 +93,11 @@ class WorkerState:
         self._on_refused = on_refused
         self._on_waiting = on_waiting
         self._required = (0, 0)
+        """The oldest (era, op) that a loaded state may have."""
         self._view = 0
+        """The archive's view when the state was loaded; 0 if the state came from elsewhere."""
         self._task: asyncio.Task[None] | None = None
+        """Set while the state and its plugins are being loaded."""
         self.reclaimer = Reclaimer(loop, lambda: self.backup, memory)
         self._progress = LoadProgress(loop.time, on_waiting)
         self.checkpointer = Checkpointer(node_dir, group)
@@ -113,6 +116,7 @@ class WorkerState:
             checkpoints=self.checkpointer.loadable,
         )
         self._checkpointed_setup: list[Image] = []
+        """The stored plugin set and group layout for which `_follow_setup` last requested a checkpoint."""
 
     def protect(self, role: Role) -> None:
         """Keep the checkpoint up to date, and follow a replacement of the database."""

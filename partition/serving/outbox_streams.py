@@ -72,12 +72,16 @@ class OutboxStream:
         self._on_cursor = on_cursor
         self._round_and_group_count = round_and_group_count
         self._duplex: Duplex | None = None
+        """None while the stream is not open, in which case `tick` asks the target to open it."""
         self._has_cursor = False
+        """Whether the target has reported its cursor since the stream was opened. Messages wait for that."""
         self._groups: list[int] = []
+        """The groups that the target knew when it opened the stream."""
         self._volatile: deque[tuple[int, bytes]] = deque(maxlen=MAX_VOLATILE_MESSAGES)
         """Outbox messages without a number that are sent when the stream begins. Others are kept in the
         outbox."""
         self._opening_at = float("-inf")
+        """When the socket last accepted an OpenStream."""
         self._created_at = self.heard_at = loop.time()
         self._heartbeat_at = 0.0
         identity = b"group:%d:%x:%x" % (group, boot, route.grant)
@@ -87,15 +91,13 @@ class OutboxStream:
     def send(self, outbox_messages: list[tuple[int, bytes]]) -> None:
         """Send committed outbox messages, now or when the stream has begun."""
         if self._duplex is None or not self._has_cursor:
-            self._volatile.extend(
-                outbox_message for outbox_message in outbox_messages if not outbox_message[0]
-            )
+            self._volatile.extend((number, body) for number, body in outbox_messages if not number)
             return
         for start in range(0, len(outbox_messages), MAX_OUTBOX_BATCH):
             part = outbox_messages[start : start + MAX_OUTBOX_BATCH]
             numbers = [number for number, _ in part]
             bodies = [body for _, body in part]
-            within = self._duplex.send(
+            is_within_limit = self._duplex.send(
                 lambda number, acked, numbers=numbers, bodies=bodies: OutboxBatch(  # type: ignore[misc]
                     self.route.grant,
                     number,
@@ -107,7 +109,8 @@ class OutboxStream:
                 ),
                 self._loop.time(),
             )
-            if not within:
+            if not is_within_limit:
+                # Too much is unacknowledged. The next stream starts with all unconfirmed messages.
                 self._duplex = None
                 return
 

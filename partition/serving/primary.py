@@ -147,7 +147,9 @@ class Primary:
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
         self._committed_work: deque[Callable[[], None]] = deque()
+        """The `Turn.after_commit` functions that have yet to start."""
         self._snapshots: list[tuple[int, ImageSnapshot, OnSnapshot]] = []
+        """The snapshots that await the commit of their op, oldest first."""
         self._committed_outbox = CommittedOutbox(group.outbox)
         self._drained = self._stopped = False
         self._on_drained: Callable[[], object] = log.drained
@@ -156,6 +158,7 @@ class Primary:
         self._is_retired = False
         """The drain has begun in `retire`, so `resume` must not cancel it."""
         self._archived = 0
+        """The last op that was reported to the log as no longer needed, at the time `_archived_at`."""
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
         self._requests = intake.queue
@@ -271,6 +274,7 @@ class Primary:
         self._execute(self._intake.outbox_messages(items, self._end_turn))
 
     def _open(self, identity: bytes, message: OpenStream) -> bool:
+        """Open a stream. This is a `SlicedInput`, whose result says that it has finished."""
         now = self._loop.time()
         if (stream := self._streams.open(identity, message, now)) is not None:
             self._opened(stream, message, now)

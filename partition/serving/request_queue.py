@@ -7,6 +7,8 @@ order alone: the worker never idles because of it.
 Logins and resumes have no sender yet. They wait in the `login_queue`, which takes turns with all senders
 together, so a crowd gets at most half of the time while players need the rest.
 
+A `RequestRow` is (gateway boot, connection, kind, sequence, body), and `row[:2]` is its `Binding`.
+
 Invariants: each connection's items run in order. Nothing here is stored, because a gateway resends its
 unanswered requests on every new stream.
 """
@@ -69,16 +71,20 @@ class RequestQueue:
     ) -> None:
         self.windows = windows
         self.connections: dict[Binding, deque[tuple[RequestRow, ResentRequests | None]]] = {}
+        """Each connection's waiting requests, with the replies against which resent ones are checked."""
         self.ready: list[tuple[float, int, Hashable]] = []
-        """A heap of the waiting senders, except those in `_blocked`."""
+        """A heap of (virtual arrival time, serial, sender) for the waiting senders not in `_blocked`."""
         self._blocked: set[Hashable] = set()
         """The waiting senders whose window is full."""
         self._senders: dict[Hashable, deque[Binding]] = {}
+        """The waiting connections of each sender, which take turns."""
         self._delays = Buckets[Hashable]()
+        """By sender, the seconds that are added to its requests' arrival time."""
         self._sessions = sessions
         self._stopwatch = stopwatch
         self._order = count()
         self._size = 0
+        """The bytes that count towards MAX_BYTES."""
         self._logins = LoginQueue(sessions)
         self._login_backlog = login_backlog
         self._login_debt_s = 0.0

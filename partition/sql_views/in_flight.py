@@ -28,6 +28,7 @@ def overlay_of(in_flight: InFlight, read: Callable[[list[int]], Iterable[Image]]
     An entity that is being handed over has the ID that it has at home.
     """
     images: dict[int, Image] = {}
+    # By (public ID, ticket) of each loan, the ID under which the lent object is stored.
     bodies = {(each.loan.oid, each.loan.ticket): each.body for each in in_flight.loans}
     backs = [each for each in in_flight.operations if isinstance(each, WriteBack)]
     for each in in_flight.operations:
@@ -45,7 +46,7 @@ def overlay_of(in_flight: InFlight, read: Callable[[list[int]], Iterable[Image]]
     write_backs = {
         bodies[each.to.oid, each.ticket]: each
         for each in backs
-        if each.edits != {} and (each.to.oid, each.ticket) in bodies
+        if each.edits != {} and (each.to.oid, each.ticket) in bodies  # None as `edits` is a deletion
     }
     if stored := sorted(write_backs.keys() - images.keys()):
         images.update((image.oid, image) for image in read(stored))

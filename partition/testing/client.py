@@ -57,9 +57,12 @@ class Client:
         self.closed = ""
         self.connection = connection
         self.connected = True
+        # The resume token; "" until the login has succeeded.
         self.token = ""
         self.last_event = 0
+        # By room, the `seq` of its last event, which a resume reports.
         self.rooms: dict[str, int] = {}
+        # Requests, and replies that the test has not taken yet, by request ID.
         self.unanswered: dict[int, Message] = {}
         self.replies: dict[int, Message] = {}
         self.received: list[Message] = []
@@ -67,6 +70,7 @@ class Client:
         """Room → what the client has of its state; "" for the user's own."""
         self._states: dict[str, Message] = {}
         self._inputs: dict[str, int] = {}
+        """By room, the number of the last input that was sent. `_acks` has the last acknowledged one."""
         self._acks: dict[str, int] = {}
         self._worlds: dict[str, WorldView] = {}
         self._cluster = cluster

@@ -36,19 +36,25 @@ class Deployment:
     ) -> None:
         self.is_rollback = is_rollback
         self._rolled_back: list[Plugin] = []
+        """The versions that a rollback has replaced. Their migrations take precedence over other sources."""
         if replaced is not None and is_rollback:
             self._rolled_back = replaced._plugins
         elif replaced is not None:  # the versions of an earlier rollback stay while their migrations are used
             self._rolled_back = [*filter(replaced.table.uses_migrations_of, replaced._rolled_back)]
-        self._newer: list[Plugin] = replaced._migration_sources() if replaced else []
+        self._earlier_sources: list[Plugin] = replaced._migration_sources() if replaced else []
+        """The replaced versions whose migrations may be needed backwards, oldest first."""
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}
         self._snapshots: dict[str, GlobalsSnapshot] = {}
+        """By plugin, its globals right after the import."""
         self._imports: dict[str, SharedPackage] = {}
         self._load(listed)
 
     def _migration_sources(self) -> list[Plugin]:
-        return [*filter(self.table.uses_migrations_of, self._newer + self._rolled_back), *self._plugins]
+        return [
+            *filter(self.table.uses_migrations_of, self._earlier_sources + self._rolled_back),
+            *self._plugins,
+        ]
 
     def fresh_table(self) -> PluginTable:
         """Return a table whose globals are as a new worker's. Only changed plugins are imported again."""
@@ -68,27 +74,31 @@ class Deployment:
         self._plugins = [each if isinstance(each, Plugin) else self._import(each) for each in sources]
         self.packages = packages_of(self._plugins)
         own = {str(migration) for plugin in self._plugins for migration in plugin.type_migrations}
-        self._newer = [
+        self._earlier_sources = [
             each
-            for each in self._newer
+            for each in self._earlier_sources
             if not own.issuperset(map(str, each.type_migrations)) or each.migrations
         ]
         with preferring(self.packages), ExitStack() as stack:
             for package in self._imports.values():  # `assemble` completes their classes
                 stack.enter_context(package.journal.recording(False))
-            self.table = assemble(self._plugins, self._rolled_back, is_test=True, earlier_sources=self._newer)
+            self.table = assemble(
+                self._plugins, self._rolled_back, is_test=True, earlier_sources=self._earlier_sources
+            )
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()
                 self._snapshots[plugin.name] = GlobalsSnapshot(plugin.package)
 
     def _import(self, manifest: Manifest) -> Plugin:
+        """Import a plugin, reusing the modules of its previous import that the test shares."""
         folder = manifest.folder.resolve()
         running = self._imports.get(manifest.name)
         previous = running or latest.get(folder)
         if previous is None or previous.plugin_name != manifest.name:
             previous = SharedPackage(manifest.name, folder, {})
         outdated = set() if running else previous.outdated()
+        # None means that the whole previous import is reused; a list names the modules to take over.
         kept = previous.reusable(outdated)
 
         def package_for(manifest: Manifest, runs_init: bool) -> SharedPackage:

@@ -54,7 +54,9 @@ class MemoryBudget(Struct, frozen=True):
 class Load(Struct, frozen=True, tag=True):
     """Load the plugins in these folders, and compare the one that has `changed` with the `old` declarations.
 
-    * `newer`, `earlier_sources`, `running` and `legacy` are passed to `assemble`.
+    * `newer` and `earlier_sources`: the folders of the *migration sources*, which are versions that are
+      imported only to migrate their values back. `newer` has each plugin's latest; see `AttachedPlugin`.
+    * `running` and `legacy`: names of plugins; see `assemble`.
     * `budget` is None without a memory limit.
     * `can_revert`: the reply is empty if the plugins need the running version as a migration source, as when
       an operator reloads older code. The worker then repeats the request with that source.
@@ -137,6 +139,7 @@ class Checker:
     """Answers the requests of one dry run."""
 
     _scan: Scan
+    """Set by `Load`, which is always the first request."""
 
     def answer(self, request: Request) -> Reply:
         """Execute a request."""
@@ -153,8 +156,9 @@ class Checker:
             return Reply(text, delivers_again=isinstance(error, DeliversAgain))
 
     def _load(self, request: Load) -> Loaded | None:
+        """Load the plugins and prepare the scan. For the result None, see `Load.can_revert`."""
         with plugin_warnings() as warnings:
-            table, newer = _import(request)
+            table, sources_by_folder = _import(request)
         is_older_code = lacks_migrations(request.old, table) or bool(_lowered_kinds(request.old, table))
         if request.can_revert and is_older_code:
             return None
@@ -170,8 +174,8 @@ class Checker:
             warnings=[*warnings, *speed_warnings(table, stored.speeds)],
             features=needed_features(table),
             needed_sources=[
-                Path(folder).name
-                for folder, plugin in newer.items()
+                Path(folder).name  # a staged folder is named after its digest
+                for folder, plugin in sources_by_folder.items()
                 if table.uses_migrations_of(plugin, rewritten)
             ],
             differences={
@@ -181,7 +185,10 @@ class Checker:
 
 
 def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
-    """Import what the worker already has, and then the rest within the memory that it can spare."""
+    """Import what the worker already has, and then the rest within the memory that it can spare.
+
+    Returns the table of the plugins, and all migration sources by folder.
+    """
     load = cache(lambda folder: load_plugin(Path(folder)))
     spare = PLUGIN_CHECK_MEMORY_BYTES
     if (budget := request.budget) is not None:
@@ -197,19 +204,20 @@ def _import(request: Load) -> tuple[PluginTable, dict[str, Plugin]]:
     system.set_memory_limit(used + spare)
     try:
         plugins = [load(folder) for folder in request.plugins]
-        newer = [load(folder) for folder in request.newer]
+        latest_sources = [load(folder) for folder in request.newer]
         earlier_sources = [load(folder) for folder in request.earlier_sources]
         for package in packages_of(plugins):
-            package.activate()  # instead of the newer versions
+            package.activate()  # instead of the migration sources, which were loaded later
         table = assemble(
-            plugins, newer, request.running, legacy=request.legacy, earlier_sources=earlier_sources
+            plugins, latest_sources, request.running, legacy=request.legacy, earlier_sources=earlier_sources
         )
         return table, {folder: load(folder) for folder in request.newer + request.earlier_sources}
     finally:
-        system.set_memory_limit(ceiling)  # the scan is not the worker's to pay for
+        system.set_memory_limit(ceiling)  # the worker's budget applies only to the imports
 
 
 def _lowered_kinds(old: Declarations, table: PluginTable) -> set[str]:
+    """Return the kinds that have a lower schema in these plugins than in the running ones."""
     kinds = table.kinds.by_name
     return {
         name
@@ -219,17 +227,22 @@ def _lowered_kinds(old: Declarations, table: PluginTable) -> set[str]:
 
 
 def _rewritten_kinds(request: Load, table: PluginTable) -> set[str]:
-    """Return the kinds of which the group neither has nor can get values in a higher schema."""
+    """Return the kinds that no longer need a migration source's steps down.
+
+    After a rollback from schema 3 to 2, the primary rewrites the objects that are stored in schema 3. A kind
+    is *rewritten* if `stored.counts` has none of those left, and none can turn up from elsewhere.
+    """
     rewritten = set()
     for name, kind in table.kinds.by_name.items():
         if table.travels(kind):
-            continue  # another group can still send one
+            continue  # another group can still send an object in a higher schema
         if kind.transients:
             continue  # `counts` lacks the schemas of snapshots
         if name == table.user_kind and any(map(reads_last_fields, table.deletions)):
             continue  # a parked `on_delete` can hold a deleted guest, which `counts` lacks too
         if all(schema <= kind.schema for schema in request.stored.counts.get(name, ())):
             rewritten.add(name)
+    # If this very change lowers a schema, the running version writes the higher one until the switch.
     return rewritten - _lowered_kinds(request.old, table)
 
 
@@ -261,7 +274,9 @@ def _level_10_features(table: PluginTable) -> Iterator[tuple[str, str]]:
         if searches_collections(kind):
             yield kind.plugin, f"kind {kind.name} can be searched by a collection or by words"
     for method in (*table.declared_internals, *table.client_methods()):
-        if method.unbound and not method.is_gated:
+        # Only a `@method` counts. It bypasses the gates with `gated=False` or `payment=True`.
+        is_method_of_class = method.unbound is not None
+        if is_method_of_class and not method.is_gated:
             yield method.plugin, f"the @method {method.name} has `gated` or `payment`"
     for name, hook in table.watch_hooks.items():
         yield hook.plugin, f"kind {name} can be watched"

@@ -54,17 +54,20 @@ class Lock(Struct):
     """An object that is lent or has waiters. `loan` is its latest loan, which has ended if `record` is 0.
 
     The waiters, in the order of their priority, are plain `operations`, `retries`, the `holders` of other
-    loans, and the remaining `borrowers` by user.
+    loans, and the remaining `borrowers` by user. Apart from `retries`, each is the ID of a stored `Waiter`.
     """
 
     loan: Loan | None = None
     record: int = 0
+    """The ID of the `StoredLoan`."""
     since: float = 0.0
+    """The world time at which the latest loan began or was loaded."""
     operations: deque[int] = field(default_factory=deque)
     retries: dict[Hashable, Retry] = field(default_factory=dict)
     holders: deque[int] = field(default_factory=deque)
     borrowers: dict[int, deque[int]] = field(default_factory=dict)
     has_requests: bool = False
+    """Whether a waiter may be a request, for `Loans.evict_requests`."""
 
     @property
     def waiters(self) -> int:
@@ -90,7 +93,7 @@ class Loans:
         self.locks: dict[int, Lock] = {}
         """By the ID under which the object is stored."""
         self.bodies: dict[int, int] = {}
-        """That ID for each lent object."""
+        """The key in `locks` for each lent object's public ID. The two can differ for an entity."""
         self.granted = 0
         """The object for which the running operation has waited, or 0."""
         self.withheld: dict[int, int] = {}
@@ -101,7 +104,7 @@ class Loans:
         """For each object that handlers must wait for, whether a deferred handler already does."""
         self._turn = waiters.objects.turn
         self.returned: dict[int, None] = {}
-        """The objects whose waiters can resume."""
+        """The objects whose waiters can resume, as an ordered set."""
         self._reserved: dict[int, int] = {}
         """For each reserved object, the one for which its handlers now wait."""
         self._awaited = 0
@@ -301,6 +304,7 @@ class Loans:
         self.end_reservations()
 
     def _reserve(self, body: int, awaited: int) -> None:
+        """Reserve an object, and those that were reserved for it, while handlers wait for `awaited`."""
         earlier = [each for each, other in self._reserved.items() if other == body]
         self._reserved |= dict.fromkeys([*earlier, body], awaited)
 

@@ -61,6 +61,7 @@ class Retries:
     def __init__(self, turn: TurnBuilder) -> None:
         self.due = inf
         self.parked = 0
+        """How many entries are parked."""
         self.visit_bytes: Counter[str] = Counter()
         """By method, the size of the failed runs of `ctx.each`."""
         self.parked_visit_bytes: Counter[str] = Counter()
@@ -72,16 +73,18 @@ class Retries:
         self._turn = turn
         self._by_target: dict[int, dict[Hashable, Entry]] = {}
         self._delayed: list[tuple[float, int, Entry]] = []
+        """A heap of (world time, serial, entry). The serial keeps entries with equal times in order."""
         self._serials = count()
-        self._ready: dict[str, deque[Entry]] = {}
-        """By method. Like `_delayed`, it can have entries that are gone."""
+        self._held_by_pause: dict[str, deque[Entry]] = {}
+        """By method, the work that came due in a pause. Like `_delayed`, it can have stale entries."""
         self._paused_until: dict[str, float] = {}
+        """By method, the world time at which its pause ends."""
 
     def __len__(self) -> int:
         return len(self.entries)
 
     def add(self, work: Work, failure: Failure, delay_s: float = inf) -> None:
-        """Index failed work, which runs again after a delay."""
+        """Index failed work, which runs again after a delay. An infinite delay schedules no retry."""
         self.forget(work.key)
         size = work.size
         if size:
@@ -142,6 +145,7 @@ class Retries:
             self._advance(failure.pair)
 
     def _count(self, entry: Entry, sign: int) -> None:
+        """Add an entry to the totals if `sign` is 1, or subtract it if `sign` is -1."""
         failure = entry.failure
         if failure.is_parked:
             self.parked += sign
@@ -169,7 +173,7 @@ class Retries:
         It runs in the order of its failures, except that calls swap places to keep their own order.
         """
         self._delayed = []
-        self._ready = {}
+        self._held_by_pause = {}
         self._paused_until = {}
         self.order.failed_at.clear()
         entries = self.entries.values()
@@ -195,23 +199,24 @@ class Retries:
             entry.is_behind = self._must_wait(entry.failure)
             if not entry.is_behind:
                 self.resume(entry, guard)
-        pauses = (self._paused_until.get(method, -inf) for method in self._ready)
+        pauses = (self._paused_until.get(method, -inf) for method in self._held_by_pause)
         self.due = min(pauses, default=inf)
         if self._delayed:
             self.due = min(self.due, self._delayed[0][0])
 
     def _take_due(self, now: float) -> Entry | None:
-        for method, queue in self._ready.items():
+        """Remove and return a due entry. None if there is none, or the next one has to await a pause."""
+        for method, queue in self._held_by_pause.items():
             if self._paused_until.get(method, -inf) <= now:
                 if len(queue) == 1:
-                    del self._ready[method]
+                    del self._held_by_pause[method]
                 return queue.popleft()
         if not self._delayed or self._delayed[0][0] > now:
             return None
         _, _, entry = heappop(self._delayed)
         if entry.failure.is_queued or self._paused_until.get(entry.failure.method, -inf) <= now:
             return entry
-        queue = self._ready.setdefault(entry.failure.method, deque())
+        queue = self._held_by_pause.setdefault(entry.failure.method, deque())
         if entry.failures > 1 and not self.order.is_failing(entry.failure.method, now):
             queue.appendleft(entry)  # so that an endless loop is recognized in seconds, however many call it
         else:

@@ -40,7 +40,9 @@ class _Queue(Struct):
     head: Timer | None
     head_since: float
     patience_s: float = BLOCKED_TIMER_S
+    """How long a head that has begun may block the queue before it yields."""
     last_outage: float = -inf
+    """When another group was last seen to be down. The patience starts over from then."""
     last_timer: tuple[float, int] = (-inf, 0)
     """The position of the last timer that the queue has to run."""
     requests: OrderedDict[Hashable, tuple[Work, float]] = field(default_factory=OrderedDict)
@@ -173,6 +175,7 @@ class TimerOrder:
         queue.head_since = self._turn.now
 
     def _is_owed(self, queue: _Queue, head: Timer) -> bool:
+        """Whether a queue without requests must stay, to start its head or to await its end."""
         return head.position <= queue.last_timer or self.timers.has_begun(head)
 
     def _advance(self, body: int, queue: _Queue, guard: CrashGuard) -> bool:
@@ -206,6 +209,7 @@ class TimerOrder:
         return None
 
     def _must_yield(self, queue: _Queue, head: Timer) -> bool:
+        """Whether a timer that has begun must let the work behind it go first."""
         if (entry := self._retries.entries.get(head.oid)) is not None:
             # A hundred timers with the same bug must not each wait for the retry after the circuit breaker.
             was_put_off = entry.failure.error.error == "timeout" and entry.failure.error.incident is None

@@ -38,7 +38,8 @@ _pack = reusable_packer()
 class Migrator:
     """Migrates the object `oid`, and updates its `transients` in place.
 
-    With `is_for_storing`, the result has the `remainders` of the migrations back.
+    With `is_for_storing`, the result has the `remainders` of the migrations back. A *remainder* is what
+    a step down would lose. It is kept under the higher schema, in case the step up runs again.
     """
 
     def __init__(self, kind: Kind, oid: int, transients: RawFields, *, is_for_storing: bool = False) -> None:
@@ -47,6 +48,7 @@ class Migrator:
         self._transients = transients
         self._is_for_storing = is_for_storing
         self.has_lost_remainders = False
+        """Whether `run` has dropped the remainders, because they were too large to store."""
 
     def run(self, fields: RawFields, steps: list[tuple[int, Migration]]) -> RawFields:
         """Return the fields after these migrations. Raises PluginLoadError if one fails."""
@@ -79,6 +81,7 @@ class Migrator:
             fields[REMAINDERS] = packed
 
     def _up(self, to: int, step: Migration, fields: RawFields) -> RawFields:
+        """Run a step up, and apply the remainder that an earlier step down from this schema has left."""
         kind = self._kind
         if kind.translated:  # the step is written for this version's types
             kind.translate(fields)
@@ -92,6 +95,7 @@ class Migrator:
         return remainder.applied(before, after, kind.identities[to], down)
 
     def _down(self, to: int, step: Migration, fields: RawFields) -> RawFields:
+        """Run a step down, and keep a remainder if the result is stored and the way up is known."""
         kind = self._kind
         schema = to + 1
         if not self._is_for_storing or schema not in kind.undone:
@@ -106,6 +110,7 @@ class Migrator:
         return older
 
     def _try(self, to: int, step: Migration | None, fields: RawFields) -> RawFields | None:
+        """Run a step on a copy, without transient fields. None if the step is missing or fails."""
         if step is None:
             return None
         try:
@@ -125,6 +130,7 @@ class Migrator:
         return stored
 
     def _apply(self, to: int, step: Migration, fields: RawFields, transients: RawFields) -> RawFields:
+        """Run a step and return the stored fields. Those in `transients` are updated in place."""
         kind = self._kind
         where = f"plugin {kind.plugin}: migrate({kind.name!r}, to={to})"
         try:

@@ -88,11 +88,14 @@ class KindIndex:
             else:
                 self._add_unlisted(rows)
         self._marked: dict[int, None] = {}
+        """The changed objects that are still listed under their former values, as an ordered set."""
         self._values: dict[int, Values] = {}
         """The values under which marked and large objects are listed."""
         self._holders: dict[str, Holders] = {name: {} for name in self.fields}
+        """By field, in the order of `fields` and therefore of `Values`."""
         self._orders: dict[Columns, dict[Scope, Order]] = {}
         self._partitions = range(PARTITIONS)
+        """The partitions that no split has given away."""
         self._untrimmed: dict[str, list[Any] | None] = {}
         """Field → its values that may list objects outside `_partitions`; None means all."""
 
@@ -186,7 +189,7 @@ class KindIndex:
         try:
             data = self._images.data_of(oids, self.kind.name, self.kind.schema)
             rows = list(map(astuple, map(self._decode, data)))
-            hash(tuple(rows))
+            hash(tuple(rows))  # TypeError for a stored list or map, which cannot be a key of `Holders`
         except (KeyError, *_UNREADABLE):
             return None
         return rows
@@ -198,7 +201,7 @@ class KindIndex:
         if image.schema == self.kind.schema and not _is_translated(self.kind):
             try:
                 values = astuple(self._decode(image.data))
-                hash(values)
+                hash(values)  # as in `_read_batch`
                 return values
             except _UNREADABLE:
                 pass  # `Kind.read` recovers the object, or says what is wrong with it
@@ -410,12 +413,12 @@ def _few(oids: list[int]) -> int | tuple[int, ...]:
     return oids[0] if len(oids) == 1 else tuple(oids)
 
 
-# The time limit can interrupt `_add` and `_remove` at any point, so both are idempotent.
-
-
 def _is_translated(kind: Kind) -> bool:
     """Whether a type migration can change an indexed value."""
     return bool(kind.translated) and any(each.name in kind.index + kind.unique for each in kind.translated)
+
+
+# The time limit can interrupt `_add` and `_remove` at any point, so both are idempotent.
 
 
 def _add(holders: Holders, value: Any, oids: list[int]) -> None:

@@ -2,6 +2,8 @@
 
 Indexes have committed values only, so a query reads the objects that the transaction has used from memory.
 Only the objects that it returns join the transaction.
+
+A `Key` is (rank, value, object ID). The *rank* keeps values of types that cannot be compared apart.
 """
 
 from __future__ import annotations
@@ -117,6 +119,7 @@ class Query:
         self._filters.append((name, operator, operands))
 
     def _add_bound(self, name: str, operator: str, value: Any) -> None:
+        """Narrow a field's range. The open side ends with the value's rank, so `< 5` matches no string."""
         bound = key_of(value, _BOUND_IDS[operator])
         rank = bound[0]
         low, high = ((rank,), bound) if "<" in operator else (bound, (rank + 1,))
@@ -139,6 +142,7 @@ class Query:
                 raise TypeError(f"`after` must be a pair: (last.{name}, last.ref) of the previous page")
             cursor = key_of(self._comparable(name, after[0]), oid_of(after[1]))
             low, high = (low, min(high, cursor)) if descending else (max(low, cursor), high)
+        # Two sorted streams are merged: keys from the index, and keys computed from live objects.
         unindexed = self._used
         indexed: Iterable[Key] = ()
         narrowest = self._narrowest_range()
@@ -184,6 +188,7 @@ class Query:
         yield from (key for key in keys if key[2] in inside)
 
     def _candidates(self) -> Set[int]:
+        """Return the committed objects that pass `_lookups`. The other conditions are not tested."""
         if self._lookups:
             return self._store.index(self._kind).holders_of_all(self._lookups, self._transaction.partition)
         return self._store.of_kind(self._kind, self._transaction.partition)
@@ -214,6 +219,7 @@ def _passes(value: Any, operator: str, operands: list[Any]) -> bool:
         return value not in operands
     if operator == HAS:
         return all(operand in items_in(value) for operand in operands)
+    # The remaining operator tests for prefixes.
     items = [value] if isinstance(value, str) else items_in(value)
     texts = [caseless(item) for item in items if isinstance(item, str)]
     return all(any(text.startswith(prefix) for text in texts) for prefix in map(caseless, operands))

@@ -57,7 +57,9 @@ class SearchIndex:
         self.stored_as = stored_as
         self.paths = _untyped_paths(kind)
         self.collections = _collections(kind)
-        self.orders = {names: SortedKeys() for names in (*zip(self.paths), *kind.search)}
+        """The paths that have several values, each of which gets a key."""
+        single_paths = [(name,) for name in self.paths]
+        self.orders = {names: SortedKeys() for names in (*single_paths, *kind.search)}
         self.converted: set[str] = set()
         """The paths at which a migration has changed a value."""
         self.is_complete = False
@@ -67,10 +69,14 @@ class SearchIndex:
         self._is_translated = self._translates(kind)
         self._has_unreadable = False
         self._rows: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
+        """`oid % SHARDS` → object ID → its packed `Row`."""
         self._batches = images.batches(list(stored_as), -1)
+        """The images that `build` has yet to fetch."""
         self._unread: dict[int, Image] = {}
+        """The rest of the current batch. `update` removes an image from it that has become outdated."""
         self._partitions = range(PARTITIONS)
         self._untrimmed: list[dict[int, bytes]] = []
+        """The shards of `_rows` that `trim` has yet to examine."""
 
     def _translates(self, kind: Kind) -> bool:
         return any(field.name in self._roots for field in kind.translated)

@@ -142,21 +142,26 @@ class Scan:
         self._wanted = wanted
         position = list(index.paths).index
         self._order = position(selection.order)
+        """The position of the wanted order in an object's row. Conditions and filters begin with theirs."""
         self._conditions = [(position(name), low, high) for name, (low, high) in selection.ranges.items()]
         self._filters = [(position(each.path), each) for each in selection.filters]
         self._found: set[int] = set()
+        """The objects that were yielded. One that changes during the scan can come up again."""
 
     def __iter__(self) -> Iterator[bytes | None]:
         """Yield the matches' keys in order, and None after each batch. The index may change after either."""
         sources = sorted(self._sources(), key=lambda source: (source.size, not source.is_ordered))
         narrowest, ordered = sources[0], next(source for source in sources if source.is_ordered)
-        if ordered is narrowest or self._wanted * ordered.size < narrowest.size**2:
+        # If all of `narrowest` match, a walk examines about `ordered.size / narrowest.size` objects for each
+        # wanted one. Sorting examines `narrowest.size` in all.
+        is_walk_cheaper = self._wanted * ordered.size < narrowest.size**2
+        if ordered is narrowest or is_walk_cheaper:
             budget = narrowest.size
             for batch in ordered.batches:
                 yield from self._take(batch)
                 budget -= len(batch)
                 if budget < 0 and ordered is not narrowest:
-                    break
+                    break  # sort the remaining matches instead
             else:
                 return
 

@@ -27,8 +27,11 @@ LARGE_BYTES = 2_048
 MAPPINGS = 16
 """The chunks of one step are divided among this many memory mappings, which are freed one at a time."""
 
+_MAP_32 = b"\xdf"
+"""Starts a MessagePack map whose length follows in four bytes."""
+
 _ColumnKey = tuple[str, int, int]
-"""Kind, schema and block."""
+"""Kind, schema and block. An object's block is `oid >> 56`, and its partition `oid >> 48`."""
 
 
 class Chunk(Struct, gc=False):
@@ -56,8 +59,10 @@ class BulkLoad:
         self._store = Store()
         self._store.allow_growth(0)  # a start must not need more memory than the running worker did
         self._recent: defaultdict[_ColumnKey, Rows] = defaultdict(dict)
+        """The rows that were added since the last step, and are not packed yet."""
         self._recent_objects = self._recent_bytes = self._objects = 0
         self._chunks: defaultdict[_ColumnKey, list[memoryview]] = defaultdict(list)
+        """The packed rows of each column. A memory mapping is freed with the last view of it."""
         self._irregular: list[Image] = []
         """Large and damaged images, which are added one at a time."""
 
@@ -90,7 +95,7 @@ class BulkLoad:
     def _keep_chunks(self, chunks: list[Chunk], outdated: Set[int]) -> None:
         current = []
         for chunk in chunks:
-            packed, count = b"\xdf" + chunk.count.to_bytes(4) + chunk.entries, chunk.count
+            packed, count = _MAP_32 + chunk.count.to_bytes(4) + chunk.entries, chunk.count
             if outdated and not outdated.isdisjoint(rows := unpack_rows(packed)):
                 rows = {oid: data for oid, data in rows.items() if oid not in outdated}
                 packed, count = pack_rows(rows), len(rows)
@@ -134,6 +139,7 @@ class BulkLoad:
         self._on_progress(self._objects)
 
     def _undamaged(self, column: _ColumnKey, rows: Rows) -> Rows:
+        """Move the damaged rows to `_irregular`, and return the others."""
         if not are_whole(list(rows.values())):
             damaged = [oid for oid, data in rows.items() if not is_whole(data)]
             self._irregular += [Image(oid, column[0], column[1], rows.pop(oid)) for oid in damaged]

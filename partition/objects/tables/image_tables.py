@@ -89,18 +89,22 @@ class ImageTables:
         self._columns: dict[str, dict[tuple[int, int], Column]] = {}
         """Kind → (schema, block) → column."""
         self._blocks: list[tuple[Column, ...]] = [()] * (PARTITIONS // BLOCK_PARTITIONS)
+        """The columns of each block, by its number."""
         self._used: dict[int, tuple[Table, ...]] = {}
         """All tables of the partitions that have been used since `mark_idle`."""
         self._idle: set[int] = set()
         """The partitions that `pack_idle` has yet to pack."""
         self._allowance = ALLOWANCE_BYTES
+        """How many more packed bytes may be unpacked and stay so. Negative once it is exceeded."""
         self._may_grow = True
+        """Whether there is memory for packing a table for the first time."""
         self._excess: deque[tuple[int, int]] = deque()
         """The partitions that were unpacked beyond the allowance, with their packed sizes."""
         self._excess_bytes = 0
         self.unpacked_bytes = 0
         """The size of the packed tables that have been unpacked since `mark_idle`."""
         self._snapshots = 0
+        """How many snapshots were taken. A table with a lower `snapshots` may be part of one."""
         self._count = 0
         self.size = 0
 
@@ -144,6 +148,7 @@ class ImageTables:
 
         A run of images that replace rows of one table needs only one search for that table.
         """
+        # `rows`, `table` and `column` carry over from the previous image. Empty `rows` force a search.
         rows: Rows = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data
@@ -151,14 +156,14 @@ class ImageTables:
             if former is None:
                 if self._excess_bytes > EXCESS_BYTES:
                     self.pack_excess()
-                target = None
+                target = None  # the table in which a new object belongs
                 for table in self._used.get(oid >> 48) or self._use(oid >> 48):
                     if oid in table.rows:
                         former = table.rows[oid]
                         break
                     if table.kind == kind and table.schema == image.schema:
                         target = table
-                else:
+                else:  # the object does not exist
                     if data is None:
                         rows = {}
                         continue
@@ -178,6 +183,7 @@ class ImageTables:
                 if data is None or table.kind != kind or table.schema != image.schema:
                     self._remove(column, table, oid)
                     if data is not None:
+                        # Its kind or schema has changed, so the object moves to another table.
                         self.put((image,))
                         rows = {}  # that may have packed the table
                     continue

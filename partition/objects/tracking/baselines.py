@@ -66,16 +66,23 @@ class Update(Struct, eq=False):
 def checked_copy(type_: FieldType, value: Any, exact: bytes | None, is_transient: bool) -> tuple[Any, bytes]:
     """Check a value, and return a copy and the copy's exact form; ValueError if the value is invalid.
 
-    `exact`: the value's exact form, if it has one. The copy of a stored value is what loading it would give.
+    `exact` is the value packed with all its types (see `partition.objects.exact_form`), or None if that has
+    failed. The copy of a stored value is what loading it would give.
+
+    The fast check decodes `exact` with the type's schema, which also makes a copy. It can refuse a valid
+    value, so without that copy the ordinary check decides.
     """
     copy = None if exact is None else type_.checked(value, exact)
     if copy is None:
         try:
             type_.check(value)
         except ValueError:
+            # A watched map or a numpy scalar, for example, is valid once it has its built-in type.
             value = normalized(value)
             type_.check(value)
     elif exact is not None and (is_transient or type_.convert is None):
+        # The value is never stored, or loading converts nothing in it, so the fast copy will do.
         return copy, exact
+    # A stored value takes a round trip through its stored form, in which a `Ref` loses its name.
     copy = copied(value) if is_transient else type_.from_stored(msgpack.unpackb(_pack(value)))
     return copy, pack_exact(copy)

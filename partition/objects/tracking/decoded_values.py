@@ -154,7 +154,9 @@ class _KeptList(Decoded):
         self._ids = list(map(id, self.value))
         self._fingerprints = items.first_fingerprints(self.value)
         self._stale: list[int] = []
+        """The positions that the last `encode` has replaced."""
         self._was_owned = False
+        """Whether `encode` has run since the list was opened, and found it owned."""
 
     def adopt(self, value: Any) -> bool:
         if type(value) is list:
@@ -212,7 +214,9 @@ class _KeptMap(Decoded):
         fingerprints = items.first_fingerprints(dict.values(self.value))
         self._fingerprints = dict(zip(self.value, fingerprints, strict=True))
         self._stale: dict[Any, str] = {}
+        """The key and name of each entry that was encoded since the map was opened."""
         self._added: set[Any] = set()
+        """The keys that were added since the map was opened. They are the last ones in `_fingerprints`."""
         self._inner: dict[Any, Decoded] = {}
         """The entries that are kept values themselves. They have no fingerprints."""
         self._was_owned = self._has_removed = False
@@ -331,6 +335,7 @@ class _KeptMap(Decoded):
         return isinstance(self.value, WatchedMap) and not self.value.is_exposed  # it records every use
 
     def _may_lack_entries(self) -> bool:
+        """Whether a committed entry may be missing from the value, as after a rolled-back deletion."""
         return (
             type(self.value) is dict
             or (self._has_removed and not self.is_committed)
@@ -391,6 +396,7 @@ class _KeptSet(Decoded):
         )
 
     def _edit(self, plain: list[Any]) -> bool:
+        """Apply the set's changes to the sorted list. False if it must be encoded as a whole instead."""
         value = self.value
         codec = self._item
         if value.is_rewritten or len(value.removed) + len(value.added) > MAX_SET_EDITS:
