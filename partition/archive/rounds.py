@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from connserver.storage import change_log
 from connserver.storage.connection import BoundedConnection
-from partition.archive.sql import KEEP_ROUNDS, WHOLE_BOUNDS, WRITE_BOUNDS, set_bounds
+from partition.archive.sql import KEEP_ROUNDS, extended_bounds
 
 GROUP: Final = 0
 """The group whose archiver completes the rounds."""
@@ -85,10 +85,8 @@ def advance(connection: BoundedConnection) -> Progress:
     if not rounds.is_due:
         lacks = LACKS.format(rounds.complete_at, rounds.slowest_group) if rounds.complete_at else ""
         return Progress(rounds.current, lacks)
-    set_bounds(connection, WHOLE_BOUNDS)
-    with connection.transaction():
+    with extended_bounds(connection), connection.transaction():
         number = _begin_next_round(connection)
-    set_bounds(connection, WRITE_BOUNDS)
     return Progress(number, "")
 
 

@@ -26,6 +26,7 @@ from connserver.protocol.ids import (
     split_base_op,
     to_bigint,
 )
+from connserver.protocol.records import replace
 from connserver.storage import change_log
 from connserver.storage.connection import BoundedConnection, Bounds, storage_errors
 from connserver.storage.ownership import ArchiveAccess
@@ -181,8 +182,15 @@ def write(
 
     Returns WentBack, and writes nothing, if PostgreSQL has less than `request.expected_op`.
     """
-    if request.whole:
-        set_bounds(connection, WHOLE_BOUNDS)
+    if not request.whole:
+        return _write_fenced(connection, group, era, request)
+    with extended_bounds(connection):
+        return _write_fenced(connection, group, era, request)
+
+
+def _write_fenced(
+    connection: BoundedConnection, group: int, era: int, request: Write
+) -> Written | Refused | WentBack:
     fence = {
         "view": request.view,
         "op": request.op,
@@ -206,8 +214,6 @@ def write(
             _insert_new_groups(connection, group, last, request)
     except _Rollback as rollback:
         return WentBack(rollback.archived_op)
-    if request.whole:
-        set_bounds(connection, WRITE_BOUNDS)
     return Written(current_round)
 
 
@@ -244,8 +250,19 @@ class _Rollback(Exception):
         self.archived_op = archived_op
 
 
-def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
-    """Change the time limits of an open session."""
+@contextmanager
+def extended_bounds(connection: BoundedConnection) -> Iterator[None]:
+    """Allow long statements within the block. After an exception, the caller must close the connection.
+
+    The idle timeout stays, because it releases the session's lock if this machine loses power.
+    """
+    usual = connection.bounds
+    _set_bounds(connection, replace(WHOLE_BOUNDS, idle_ms=usual.idle_ms))
+    yield
+    _set_bounds(connection, usual)
+
+
+def _set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
     connection.execute(bounds.settings())
     connection.bounds = bounds
 

@@ -234,3 +234,11 @@ def test_the_refill_of_a_split_group_is_no_consistent_snapshot_and_no_backup(pos
     assert not archived_world(postgres).complete_at  # or a restore could go back to the empty `objects`
     with pytest.raises(ClusterError, match="not finished refilling"):
         refuse_refill(postgres)
+
+
+def test_a_session_keeps_its_idle_timeout_after_long_statements(groups: Groups) -> None:
+    groups.connection.close()
+    groups.connection = access(groups.dsn).connect("test", replace(sql.WRITE_BOUNDS, idle_ms=77_000))
+    timeouts = "SELECT current_setting('idle_session_timeout'), current_setting('statement_timeout')"
+    groups.write(0, 1, groups.thing(0, 1, "a"), whole=True)
+    assert groups.connection.execute(timeouts).fetchone() == ("77s", "10s")
