@@ -35,6 +35,7 @@ _HISTORY_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}")
 _BOTH_ZONES: Final = re.compile(r"(?P<day>\S+) (?P<clock>\S+) (?P<zone>\S+) \((?P<utc>.+) UTC\)")
 """The result of `format_local_time`."""
 _OFFSET_UNIT: Final = timedelta(minutes=15)
+"""Every zone's offset from UTC is a multiple of this."""
 
 
 class UnclearTime(ValueError):
@@ -90,6 +91,7 @@ def _parse_iso(text: str, now: datetime, zone: tzinfo | None) -> datetime:
 
 
 def _parse_wall_time(match: re.Match[str], now: datetime, zone: tzinfo | None) -> datetime:
+    """Convert a match of _WALL_TIME, whose `rest` has the minutes and seconds, and `half` am or pm."""
     hour = int(match["hour"])
     if match["half"]:
         if not 1 <= hour <= 12:
@@ -102,6 +104,7 @@ def _parse_wall_time(match: re.Match[str], now: datetime, zone: tzinfo | None) -
     if match["zone"]:
         zone = _find_zone(match["zone"])
         if zone is None:
+            # `zone` is now this computer's. `_only_moment` checks that it has this abbreviation.
             abbreviation = match["zone"]
     day = (match["day"] or "").lower()
     if not day:
@@ -121,6 +124,7 @@ def _parse_both_zones(match: re.Match[str], now: datetime) -> datetime:
     try:
         is_edited = parse_time(f"{wall} {match['zone']}", now) != moment
     except UnclearTime:
+        # The zone's abbreviation is unknown here, so check only that the difference is a possible offset.
         is_edited = bool((datetime.fromisoformat(f"{wall}Z") - moment) % _OFFSET_UNIT)
     if is_edited:
         raise UnclearTime("names two different times; give only one of them")
@@ -213,7 +217,7 @@ def format_time(moment: datetime) -> str:
 
 def action_start(action: UUID) -> datetime:
     """Return the time at which an action began, which is part of its id."""
-    return datetime.fromtimestamp((action.int >> 80) / 1000, UTC)
+    return datetime.fromtimestamp((action.int >> 80) / 1000, UTC)  # its top 48 bits are Unix milliseconds
 
 
 def iso_time(unix_time: float) -> str:

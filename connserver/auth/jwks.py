@@ -81,8 +81,11 @@ class FetchedKeys:
         self._absent: dict[str | None, float] = {}
         """The negative cache: when each unknown key id last caused a fetch."""
         self._failures = 0
+        """Failed fetches in a row."""
         self._pending: Future[CachedJwks] | None = None
+        """The fetch in progress, or one whose result `_collect_result` has not adopted yet."""
         self._started = 0.0
+        """The Unix time at which the last fetch began, or 0. Ages use `abs`, as the clock can go back."""
 
     @property
     def problem(self) -> str:

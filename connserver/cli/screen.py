@@ -48,13 +48,17 @@ class Screen:
     def __init__(self, title: str, file: Path, *, quiet: bool = False) -> None:
         self._title = title
         self._hint = f"this is taking a while; run `{command('status', file)}` in another terminal to see why"
-        self._started_at = self._advanced_at = time.monotonic()
+        self._started_at = time.monotonic()
+        """When the start began, or a group was last seen loading."""
+        self._advanced_at = self._started_at
+        """When `_steps` last changed, or a group was last seen loading."""
         self._steps: tuple[str, ...] = ()
         self._was_loading = False
         self._quiet = quiet
         self._text = ChangingText()
         self._printed: set[str] = set()
         self._since: dict[str, float] = {}
+        """When each current line of `Progress.waits` first appeared."""
 
     def show(self, records: Sequence[ProcessRecord], blockers: Sequence[str] = ()) -> Progress:
         """Show and return the progress of a start. `blockers` say why it cannot complete by itself."""
@@ -90,6 +94,7 @@ class Screen:
         self._text.clear()
 
     def _lasting(self, waits: Sequence[str]) -> list[str]:
+        """Select the waits that have lasted for WAIT_REPORT_DELAY_S."""
         now = time.monotonic()
         self._since = {wait: self._since.get(wait, now) for wait in waits}
         return [wait for wait, since in self._since.items() if now - since >= WAIT_REPORT_DELAY_S]

@@ -44,18 +44,28 @@ class Bridge:
         self._gateways, self._timeout_s = gateways, timeout_s
         self.client = self._new_client()  # validates the arguments now, not on the first call
         self._lock = threading.Lock()
+        """Guards the replacement of `client`, `_loop`, `_thread` and `_opening`."""
         self._pid = 0
+        """The process that has started the thread, which reveals a fork; 0 before the first request."""
         self._is_unused = True
+        """True until the first login is started."""
         self._loop: asyncio.AbstractEventLoop | None = None
+        """None before the first request and after `close`. `_submit` then starts a new thread."""
         self._thread: threading.Thread | None = None
         self._opening: asyncio.Lock
+        """Held during a login. `_submit` creates one for each event loop."""
         self._values: dict[Hashable, object] = {}
+        """What `read` returns until the next `update`."""
         self._readers: dict[Hashable, Callback] = {}
         """The functions behind the values that the current frame has read."""
         self._notices: deque[Callback] = deque(maxlen=CLIENT_EVENTS)
+        """Calls of `on_state` and the like, queued for `update`. The oldest are dropped on overflow."""
         self._completions: deque[Callback] = deque()
+        """Delivers the results of `start`. Unlike notices, none is dropped."""
         self._due: deque[Callback] = deque()
+        """The notices and completions that the current `update` has taken, and has yet to run."""
         self._first_error: Exception | None = None
+        """The first exception of this frame's callbacks, which `update` raises at its end."""
 
     # --- in the application's threads ---
 
@@ -143,7 +153,10 @@ class Bridge:
             threading.Thread(target=self.close, name="connserver-close").start()
             return
         with self._lock:
-            loop, thread, client, self._loop = self._loop, self._thread, self.client, None
+            loop = self._loop
+            thread = self._thread
+            client = self.client
+            self._loop = None
         if loop is not None and thread is not None and self._pid == os.getpid():
             asyncio.run_coroutine_threadsafe(self._close(client), loop).result()
             loop.call_soon_threadsafe(loop.stop)
@@ -153,13 +166,16 @@ class Bridge:
     def _submit(self, request: Callable[[], Awaitable[T]]) -> Future[T]:
         with self._lock:
             if self._loop is None or self._pid != os.getpid():  # threads do not survive a fork
-                self._pid, self.client, self._opening = os.getpid(), self._new_client(), asyncio.Lock()
+                self.client = self._new_client()
+                self._pid = os.getpid()
+                self._opening = asyncio.Lock()
                 self._loop = asyncio.new_event_loop()
                 self._thread = threading.Thread(target=self._loop.run_forever, name="connserver", daemon=True)
                 self._thread.start()
             return asyncio.run_coroutine_threadsafe(_awaited(request), self._loop)
 
     def _result(self, future: Future[T], problem: str) -> T:
+        """Wait for a request, or cancel it and raise TimeoutError. Waiting in line does not count."""
         wait_s = self._timeout_s
         while True:
             with suppress(TimeoutError):

@@ -147,8 +147,11 @@ class Machine:
         """Send times of pending clock samples, by request id; "hello" for a connection's first `hello`."""
         self._attempt = 0
         self._address = 0
+        """The index of the gateway that is in use, or is tried next."""
         self._failures = 0
+        """The connections that have ended since the last stable one. It determines the backoff."""
         self._had_session = False
+        """Whether the current user has been logged in before, even if that session has expired."""
         self._keepalive_s = KEEPALIVE_S
         self._wake_at = inf
         """WAITING: when to connect. CONNECTING, ENTERING and LEAVING: when to drop the connection."""
@@ -169,6 +172,7 @@ class Machine:
         """Gateways abandoned for silence since the client last caught up with one."""
         self._round_trip = RoundTrip()
         self._out = session.out
+        """The pending effects. The session appends to the same list, so it must never be replaced."""
 
     # --- calls from the application -------------------------------------------------------------------------
 
@@ -463,6 +467,7 @@ class Machine:
                         self._failures = 0
                     self._out.append(StateChanged(State.WAITING))
                 self._failures += 1
+                # The delay grows only after a whole round of gateways has failed.
                 rounds, tried = divmod(self._failures, self._address_count)
                 has_waited = self._silent_checks >= CHECKS - 1  # a timeout has been pause enough
                 delay_s = CLIENT_BACKOFF_S.delay(1 if tried or has_waited else rounds)

@@ -32,7 +32,9 @@ from connserver.limits import CLIENT_BUFFERED_EVENTS, LARGEST_INTEGER
 from connserver.protocol.model import Message, Value
 
 Ask = Callable[[str, Message], Awaitable[Message]]
+"""Makes a call, given its method and fields, and returns its result."""
 Submit = Callable[["Room[Any]", str, Message], int]
+"""Sends an input, given its room, method and fields, and returns its number, or 0 if it was dropped."""
 _EVENT_ENVELOPE = ("msg", "room", "seq", "from")
 
 
@@ -60,6 +62,7 @@ class Room(Shares[S]):
         self.name = name
         self.key = ""
         self.tick_hz = self.send_hz = 0.0
+        # `most` is the queue's capacity. `stream.last` is -1 while the room's `seq` is unknown.
         self.stream: Stream[RoomEvent] = Stream(most, partial(RoomGap, name), last=-1)
         self._send_call = ask
         self._send_input = submit
@@ -77,7 +80,9 @@ class Room(Shares[S]):
         self._early_events: deque[Message] = deque(maxlen=CLIENT_BUFFERED_EVENTS)
         """Events that arrived on this connection before the join reply."""
         self._values: dict[str, dict[str, Value]] = {}
+        """The volatile values, by key and sender."""
         self._is_live = False
+        """Whether this is a real-time room; see `Session.live`."""
         self._mirrors_values = False
         """Whether `shared` mirrors the volatile values. That costs CPU time, so it starts on first use."""
 
@@ -204,8 +209,9 @@ class Room(Shares[S]):
 
     def _begin(self, seq: int, history: int) -> None:
         """Position the stream for a membership that began at `seq`, with up to `history` replayed events."""
-        # lower seq: a recreated room
-        if self.stream.last < 0 or (seq < self.stream.last and not self._is_member):
+        is_position_unknown = self.stream.last < 0
+        was_recreated = seq < self.stream.last and not self._is_member
+        if is_position_unknown or was_recreated:
             self.stream.last = max(0, seq - history)
             self._start_seq = seq
 
@@ -229,6 +235,7 @@ class Room(Shares[S]):
             self._inputs.state_received(message)
             self._change(message)
         elif msg == "room.message" and seq > max(0, self.stream.last):
+            # The room may replay less history than the join has asked for, which is no gap.
             self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
             self._start_seq = min(seq, self._start_seq)
             fields = {key: value for key, value in message.items() if key not in _EVENT_ENVELOPE}

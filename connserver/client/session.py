@@ -78,6 +78,7 @@ class Session:
         self.calls = Calls(in_flight)
         self.out: list[ClientEffect] = []
         self._end_error: Exception | None = None
+        """Why the client has ended, or None until then. Later calls fail with it."""
         self._send_call = ask
         self._send_input = submit
         self._own = own
@@ -105,7 +106,8 @@ class Session:
             entry: Message = {"room": room.name, "seq": room.stream.last}
             if room._is_member and room.stream.last >= 0:
                 size += len(json.dumps(entry)) + 1
-                listed += [entry] if size <= CLIENT_RESUME_BYTES else []
+                if size <= CLIENT_RESUME_BYTES:
+                    listed.append(entry)
         return {"msg": "session.resume", "resume": self.token, "n": self.events.last, "rooms": listed}
 
     def resumed(self) -> None:
@@ -136,11 +138,11 @@ class Session:
             room._forget_session()
             if room._join_request is not None:
                 join: Message = {**room._join_request, "room": room.name, "history": ROOM_HISTORY}
-                self.calls.waiting.append(Call(0, join, inf))
+                self.calls.waiting.append(Call(ticket=0, message=join, retry_until=inf))
         for call in calls:
             if call.sends and not call.joins:
                 self._fail(call, SessionExpired(reason))
-            elif call.ticket > 0:
+            elif call.ticket > 0:  # neither an earlier rejoin nor a cancelled join
                 call.sends = 0
                 self.calls.waiting.append(call)
 
@@ -218,6 +220,7 @@ class Session:
             room._inputs.answered(reply)
 
     def _fail(self, call: Call, error: Exception) -> None:
+        """Report an error to the caller. The client's own rejoins have ticket 0, and report to their room."""
         if call.ticket:
             call_error = error.about_call(sent=call.sends > 0) if isinstance(error, SessionOver) else error
             self.out.append(Answered(call.ticket, call_error))
@@ -240,6 +243,7 @@ class Session:
             for pending in self.calls
             if pending.leaves and (pending.room == call.room or pending.goes_to(name))
         ]
+        # If the application has left while this join was in flight, the join resolves to the ended room.
         room = leaves[-1].found if leaves else call.found
         if room is None or room.name != name:
             room = self.room(name)
@@ -302,6 +306,7 @@ class Session:
         return any(call.leaves and call.goes_to(name) for call in self.calls)
 
     def _room_event(self, name: str, message: Message) -> None:
+        """Pass an event to its room. It can precede the join's reply, or a plugin may have added the user."""
         room = self.rooms.get(name)
         joins: list[Call] = []
         if room is None or not room._is_member:
@@ -316,9 +321,13 @@ class Session:
                 return
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))
         for call in joins:  # any of these joins may have resolved to this room
-            call.found = room if call.reply is None else call.found
+            if call.reply is None:
+                call.found = room
         if message.get("all") is True:
-            (self.live.add if room._is_live else self.live.discard)(name)
+            if room._is_live:
+                self.live.add(name)
+            else:
+                self.live.discard(name)
         if joins or room._end_reason:
             self._complete_joins(room)
 

@@ -165,7 +165,9 @@ class Client(Shares[S]):
         self._on_waiting = on_waiting
         self.turned_away: TurnedAway | None = None
         self._answers: dict[int, asyncio.Future[Answered]] = {}
+        """The futures of the pending calls, by ticket."""
         self._joins_called = self._joins_started = 0
+        """The number of the last call of `join`, and the highest one whose coroutine has begun to run."""
         self._joining: Counter[str] = Counter()
         """How many tasks wait to join each room or kind."""
         self._transport: Transport | None = None
@@ -175,12 +177,15 @@ class Client(Shares[S]):
         self._timer: asyncio.Handle | None = None
         self._timer_at = 0.0
         self._ready: asyncio.Future[None] | None = None
+        """Completes when the latest `open` or `sign_in` has logged in or failed; None before `open`."""
         self._over: asyncio.Event = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
+        """The tasks that `close` waits for."""
         self._waits: set[asyncio.Task[None]] = set()
         """The tasks that are cancelled when the client ends."""
 
     def _login(self) -> Message | None:
+        """Return the login fields, or None if `_fetch_token` will pass them to the machine later."""
         if not callable(self._token):
             return self._login_fields(self._token)
         self._add_wait(self._fetch_token(self._token))

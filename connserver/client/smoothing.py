@@ -81,7 +81,9 @@ class Point(NamedTuple):
     time: float
     value: Value
     is_first: bool = False
+    """The entry appears at this point."""
     is_jump: bool = False
+    """The entry teleports to this point, so nothing is interpolated on the way."""
 
 
 class Track:
@@ -93,9 +95,11 @@ class Track:
         self._usual = 0.0
         """The distance of a step at full speed."""
         self._far_distance = self._far_at = 0.0
-        """The last move, if it was far and unconfirmed."""
+        """The length and end time of the last move, if it counted as a teleport; else the length is 0."""
         self._glide_from: Value = None
+        """What was drawn before a correction. A *glide* fades from it to the track, to hide the break."""
         self._glide_start = self._glide_end = 0.0
+        """In local time, unlike the points. No glide is active once its end has passed."""
 
     @property
     def newest(self) -> Value:
@@ -129,28 +133,31 @@ class Track:
         self._points = deque([Point(timing.render_time, value)])
 
     def add(self, value: Value, timing: Timing, pace: Pace) -> None:
+        """Append a new value, and decide whether the entry moves, glides or teleports to it."""
         self.prune(timing.render_time)
         last = self._points[-1]
         time = max(timing.end, last.time)
-        if last.value is None:
+        if last.value is None:  # the entry returns before its removal has been drawn
             self._usual = self._far_distance = 0.0
             self._points.append(Point(time if timing.is_exact else last.time, value, is_first=True))
             return
         distance = self._mixer.travel(last.value, value)
         usual = self._usual or pace.usual
         is_jump = False
-        late = timing.render_time - timing.start
+        # Positive if the start of this move should have been drawn already.
+        late_s = timing.render_time - timing.start
         if pace.snap is not None:
             is_jump = distance > pace.snap
         elif timing.is_timely or (timing.is_exact and not timing.is_reset):
             is_jump = self._is_teleport(distance, usual, timing, pace) and (timing.is_exact or usual > 0)
         elif distance > FAR * usual > 0:
+            # After a gap or a reset, a far move may be the sum of missed steps rather than a teleport.
             self.restart(timing.render_time, value, timing)
             return
         if is_jump:
             self._glide_end = 0.0
-        elif late > 0:
-            self._glide(timing.render_time, timing.now, min(PAUSE_S, LATE_FACTOR * late))
+        elif late_s > 0:
+            self._glide(timing.render_time, timing.now, min(PAUSE_S, LATE_FACTOR * late_s))
         if last.time < timing.start:  # the entry was at rest
             self._points.append(Point(timing.start, last.value))
         self._points.append(Point(time, value, is_jump=is_jump))

@@ -65,12 +65,14 @@ class Timeline:
         """The usual time between updates."""
         self._min_step = 0.0
         self._offset = inf
-        """The local time minus the room's, for an update that is not delayed."""
+        """The local time minus the room's, for an update that is not delayed; inf until the first."""
         self._jitter = 0.0
+        """The average delay of updates beyond `_offset`."""
         self._behind = self._target = BEHIND_STEPS * FIRST_STEP_S
+        """The local time minus the render time, and the value towards which `read` eases it."""
         self._slewed_at = 0.0
         self._previous = [0.0, 0.0]
-        """The last timestamp of `room.shared`, and of `room.state`."""
+        """The last timestamp of `room.shared`, and of `room.state`. The index is `is_volatile`."""
 
     def set_rates(self, send_hz: float, tick_hz: float) -> None:
         self._min_step = 1 / send_hz
@@ -126,6 +128,10 @@ class Timeline:
         return Timing(render, start, end, now, before, jumped, is_timely, is_exact, is_reset, t, step)
 
     def _measure(self, sample: float, gap: float) -> None:
+        """Update the averages. `sample` is an update's local time minus its timestamp.
+
+        `gap` is the time since the previous update, or inf if it says nothing about the room's rate.
+        """
         if gap < PAUSE_S:
             self._step += WEIGHT * (max(self._min_step, min(gap, TIMELY_STEPS * self._step)) - self._step)
         self._offset = min(sample, self._offset + WEIGHT * (sample - self._offset))
@@ -138,7 +144,10 @@ class Cadence:
     def __init__(self) -> None:
         self._gaps = deque([0.0] * CADENCE_GAPS, maxlen=CADENCE_GAPS)
         self._interval = self._changed_at = 0.0
-        self._delay = self._target = self._eased_at = 0.0
+        """The median of `_gaps`, and the timestamp of the field's last change."""
+        self._delay = self._target = 0.0
+        """How far the field is drawn behind the room, and the value towards which `delay` eases that."""
+        self._eased_at = 0.0
 
     def delay(self, now: float) -> float:
         self._delay = ease(self._delay, self._target, now - self._eased_at)

@@ -70,7 +70,8 @@ class TablePolling:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._missing = set(nodes)
-        self._spare = max(0, len(self._missing) - QUERIED_NODES)
+        """The nodes from which nothing has arrived through a subscription yet."""
+        self._max_missing = max(0, len(self._missing) - QUERIED_NODES)
         self._sent = 0
 
     def subscribed(self, node: str) -> None:
@@ -79,7 +80,7 @@ class TablePolling:
 
     def are_complete(self, table: RouteTable) -> bool:
         """Whether the table is complete, and all later changes arrive through subscriptions."""
-        return table.complete and len(self._missing) <= self._spare
+        return table.complete and len(self._missing) <= self._max_missing
 
     def next_delay_s(self) -> float:
         """Seconds until the next query."""
@@ -112,6 +113,7 @@ class RouteFeed:
         self._on_change = on_change
         self._digest = config.digest
         self._ports: list[Port] = []
+        """A subscription to each node; empty while the feed is not listening."""
         self._query_ports: list[Port] = []
         self._timer: asyncio.Handle | None = None
         self._reset()
@@ -166,7 +168,7 @@ class RouteFeed:
         self._timer = self._loop.call_later(self._queries.next_delay_s(), self._send_queries)
 
     def _on_published(self, node: str, frames: list[bytes]) -> None:
-        if len(frames) == 2:
+        if len(frames) == 2:  # the topic and the table
             self._queries.subscribed(node)
             self._merge(frames[1])
 

@@ -24,6 +24,7 @@ class Sender(Struct):
     next_number: int = 1
     unacknowledged: deque[tuple[int, bytes]] = field(default_factory=deque)
     idle_since: float = 0.0
+    """When the wait for an acknowledgement began. An acknowledgement, a resend or a probe restarts it."""
     unacknowledged_bytes: int = 0
 
     def number(self) -> int:
@@ -70,6 +71,7 @@ class Receiver(Struct):
 
     received: int = 0
     requested: int = 0
+    """The first number of the gap that was last requested, or 0 if any gap may be requested."""
 
     def accept(self, number: int) -> bool:
         """Whether this message is the next one; any other must be dropped."""
@@ -106,8 +108,10 @@ class Duplex:
         self.sender = Sender()
         self.receiver = Receiver()
         self.last_received = now
+        """The time at which anything last arrived from the peer."""
         self._send = send
         self._ack_due = False
+        """Whether a numbered message has arrived since `send` or `tick` last acknowledged."""
 
     def send(self, make: Callable[[int, int], Any], now: float) -> bool:
         """Send `make(number, acked)`. Return False if the peer lags so far that the stream must reopen."""

@@ -269,6 +269,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     level, form = settings.log_level or config.log.level, settings.log_format or config.log.format
     listen = config.metrics.listen if settings.metrics_listen is None else settings.metrics_listen
     domain = config.https.domain if settings.domain is None else settings.domain
+    # Each shared setting that a host can override: its key, its shared value, and this host's or None.
     replaced = (
         ("log.level", config.log.level, settings.log_level),
         ("log.format", config.log.format, settings.log_format),
@@ -309,6 +310,7 @@ def _with_last_node(config: ClusterConfig) -> ClusterConfig:
         return config
     file = config.local.state_dir / config.cluster.name / HOST_SETTINGS_FILE
     with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
+        # The file has each local node's configuration as a JSON string. With several, none is selected.
         (text,) = json.loads(system.read_file(file))["nodes"].values()
         if (name := json.loads(text)["local"]["node"]) in (node.name for node in config.nodes):
             return replace(config, local=replace(config.local, node=name))
@@ -368,26 +370,26 @@ def _with_files_read(
         if path is None:
             continue
         content = _read_secret(path)
-        if (
-            isinstance(content, bytes)
-            and key == "auth_secret_file"
-            and len(content.strip()) < MIN_SECRET_BYTES
-        ):
-            content = (
+        problem = ""
+        if isinstance(content, str):
+            problem = content
+        elif key == "auth_secret_file" and len(content.strip()) < MIN_SECRET_BYTES:
+            problem = (
                 f"{path} has fewer than {MIN_SECRET_BYTES} bytes and could be guessed; use a longer secret"
             )
-        if isinstance(content, bytes) and key == "dsn_file":
+        elif key == "dsn_file":
             try:
                 dsn = parse_dsn(content)
             except UnicodeDecodeError:
-                content = f"{path} is not valid UTF-8; save it as UTF-8"
-        if isinstance(content, bytes):
+                problem = f"{path} is not valid UTF-8; save it as UTF-8"
+        if not problem:
             continue
+        # Report it where the path was set: in this host's settings, or else in cluster.toml.
         source = next((source for source in sources if getattr(source.secrets, key) is not None), None)
         if source is None:
-            faults.place(document.name, document.text, [Problem(where, content)])
+            faults.place(document.name, document.text, [Problem(where, problem)])
         else:
-            faults.place(source.name, source.text, [Problem(("secrets", key), content)])
+            faults.place(source.name, source.text, [Problem(("secrets", key), problem)])
     return replace(config, storage=replace(config.storage, dsn=dsn))
 
 

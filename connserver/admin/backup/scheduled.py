@@ -68,12 +68,17 @@ class Backups:
         if self._has_remote:
             self.activities += [self._copying, self._sending]
         self._has_taken = False
+        """Whether `FullBackups.run` has succeeded in this process, even if no backup was due."""
         self._has_copied = not self._has_remote
+        """Whether a synchronization that began after `_has_taken` has succeeded, or there is no remote."""
         self._local_until = 0.0
+        """The time of the newest data that the local steps could restore, or 0."""
         self._confirmed: tuple[Position, float] | None = None
         """A position at the remote, and the last time at which it had all data."""
         self._stepping_since = inf
+        """Since when this process is expected to write steps; inf until the first report."""
         self._sending_since = inf
+        """Since when it is expected to upload them; inf while it is not, which rules out that alert."""
 
     def retry(self) -> None:
         """Verify the latest backup and its copy again, and repeat what has failed."""
@@ -124,14 +129,14 @@ class Backups:
         self._housekeeping.run(now)
 
     def _copy(self, now: float) -> None:
-        has_taken = self._has_taken
+        has_taken = self._has_taken  # read first, because `_take` can finish a backup during the upload
         self._offsite.synchronize(now)
         self._has_copied = has_taken
         self._sending.wake()
 
     def _send(self, now: float) -> None:
         self._offsite.send_steps()
-        if self._sending.error:  # the remote is back
+        if self._sending.error:  # the previous run failed, so the remote is back and may lack files
             self._copying.wake()
 
     @property
@@ -183,7 +188,10 @@ class Backups:
         return late, ""
 
     def _late_data(self, now: float) -> str:
-        """Age counts from when this machine took on the work, so a start after a pause raises no alert."""
+        """Describe the problem if the newest local or off-site data is too old, or return "".
+
+        Age counts from when this machine took on the work, so a start after a pause raises no alert.
+        """
         if not self._continuous.is_enabled:
             return ""
         self._stepping_since = min(self._stepping_since, now)

@@ -24,6 +24,7 @@ from connserver.admin.operations import Progress
 from connserver.errors import ClusterError
 
 JOIN_COMMAND: Final = "cs-cluster node join "
+"""Begins each command that `connserver.admin.joining.invite` returns. The endpoint and the token follow."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,12 +55,15 @@ class Execution:
         return not problems
 
     def _plan_again(self, name: str) -> Plan:
+        """Plan from a new survey, because a join or a new address has changed the machine's cluster.toml."""
         former = self.deployment.plans[name]
         plan = plan_machine(self.deployment.release, self._survey(name), force=True)
         return replace(plan, replaced_secrets=former.replaced_secrets, machines=former.machines)
 
     def _follow_addresses(self) -> None:
+        """Give every machine settings with the new addresses of the nodes that have moved."""
         roles = self.deployment.roles
+        # With `is_joining`, a machine only builds its environment, and does not check the game yet.
         plans = {name: replace(plan, is_joining=True) for name, plan in self.deployment.plans.items()}
         hosts = {node.name: self.deployment.network.hosts[name] for name, node in roles.moved.items()}
         with ExitStack() as uploads:
@@ -106,11 +110,13 @@ class Execution:
                 raise
 
     def _invite(self, newcomer: Newcomer) -> JoinOrder:
+        """Run `cs-cluster node invite` on the first member, and return what the newcomer needs to join."""
         name = self.deployment.roles.members[0]
         hosts = self.deployment.network.hosts
         inviter = self._survey(name)
         file = f"{self.deployment.plans[name].home}/{GAME}/{SETTINGS}"
-        words = [inviter.command.partition(" ")[0], "-P", "-m", "connserver.cli", "--cluster", file]
+        service_python = inviter.command.partition(" ")[0]
+        words = [service_python, "-P", "-m", "connserver.cli", "--cluster", file]
         words += ["node", "invite", "--yes", "--json", "--host", hosts[name]]
         old = newcomer.replaces
         if old is not None and not newcomer.has_same_address:
@@ -122,10 +128,12 @@ class Execution:
         lines: list[str] = []
         if not self.deployment.servers[name].run(words, lines.append):
             raise ClusterError(f"`cs-cluster node invite` has failed on {name}; see above")
+        # The output is JSON, in which the command is a string that ends at the next quote.
         endpoint, token = "".join(lines).partition(JOIN_COMMAND)[2].partition('"')[0].split()
         return JoinOrder(endpoint, token, hosts[newcomer.destination], inviter.record)
 
     def _update(self, plans: Mapping[str, Plan]) -> bool:
+        """Deploy the release to these machines, and return whether nothing is left to do."""
         with ExitStack() as uploads:
             prepared = [self._prepare(name, plans, uploads) for name in plans]
             if steps := list(describe_update(prepared)):
@@ -134,7 +142,7 @@ class Execution:
                 self.progress.say(f"  - {step}")
             if stops_game(prepared):
                 self.confirm("Stop the game for this update?")
-            uploads.pop_all()
+            uploads.pop_all()  # from here on, `activate` is responsible for deleting the uploads
         return activate(prepared, self.progress)
 
     def _prepare(self, name: str, plans: Mapping[str, Plan], uploads: ExitStack) -> Prepared:

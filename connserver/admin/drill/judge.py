@@ -80,10 +80,14 @@ class Judge:
     def __init__(self, rooms: dict[str, str]) -> None:
         self._rooms = rooms
         self._acks: dict[str, dict[str, int]] = {room: {} for room in rooms.values()}
+        """By room and operation, the `seq` in its acknowledgement."""
         self._seqs_by_op: dict[str, dict[str, set[int]]] = {room: {} for room in rooms.values()}
+        """By room and operation, every `seq` under which a member has received it."""
         self._current: dict[str, Membership] = {}
+        """The latest membership of each session. `_memberships` also has the ended ones."""
         self._memberships: list[Membership] = []
-        self._times: dict[str, list[float]] = {}
+        self._ack_times: dict[str, list[float]] = {}
+        """By session, when its acknowledgements arrived, oldest first."""
         self._doubted = self._refused = 0
         self.last_refusal = ""
 
@@ -92,7 +96,7 @@ class Judge:
     def acked(self, session: str, op: str, seq: int, at: float) -> None:
         """An operation was acknowledged."""
         self._acks[self._rooms[session]][op] = seq
-        self._times.setdefault(session, []).append(at)
+        self._ack_times.setdefault(session, []).append(at)
 
     def doubted(self, op: str) -> None:
         """It is unknown whether an operation was executed."""
@@ -138,7 +142,7 @@ class Judge:
 
         Another thread may call this while the drill runs.
         """
-        times = [at for session in list(self._times.values()) for at in list(session) if at <= until]
+        times = [at for session in list(self._ack_times.values()) for at in list(session) if at <= until]
         started_at = min(times, default=until)
         bins = [0] * (int((until - started_at) / step_s) + 1)
         for at in times:
@@ -147,7 +151,7 @@ class Judge:
 
     def acked_since(self, at: float, sessions: Iterable[str]) -> bool:
         """Whether each of these sessions has got an acknowledgement after `at`."""
-        return all(self._times.get(name, [at])[-1] > at for name in sessions)
+        return all(self._ack_times.get(name, [at])[-1] > at for name in sessions)
 
     def report(self, killed_at: float, ended_at: float, sessions: Sequence[str]) -> DrillReport:
         """Compute the result; `sessions`: those whose pauses are measured."""
@@ -167,17 +171,17 @@ class Judge:
 
     def _lost(self) -> set[str]:
         losses = set()
-        covered: dict[str, set[int]] = {room: set() for room in self._acks}
+        already_reported: dict[str, set[int]] = {room: set() for room in self._acks}
         for room, acks in self._acks.items():
             for op, seq in acks.items():
                 if seq not in self._seqs_by_op[room].get(op, ()):
                     losses.add(f"operation {op}, acknowledged as event {seq} of {room}, reached no member")
-                    covered[room].add(seq)
+                    already_reported[room].add(seq)
         for member in self._memberships:
             received = {seq for seq, _ in member.received}
             last = max(received, default=0) if member.ended else self.newest(member.room)
             missing = set(range(member.after + 1, last + 1)) - received - member.gaps
-            for seq in missing - covered[member.room]:
+            for seq in missing - already_reported[member.room]:
                 losses.add(f"event {seq} of {member.room} did not reach a member")
         return losses | self._overwritten()
 
@@ -207,7 +211,7 @@ class Judge:
 
     def _pause(self, session: str, killed_at: float, ended_at: float) -> int:
         """The longest time without an acknowledgement that ended after the kill, in ms."""
-        times = [*self._times.get(session, [killed_at]), ended_at]
+        times = [*self._ack_times.get(session, [killed_at]), ended_at]
         gaps = [after - before for before, after in pairwise(times) if after > killed_at]
         return round(1000 * max(gaps, default=0.0))
 

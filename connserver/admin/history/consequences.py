@@ -22,6 +22,7 @@ from partition.interface.objects import TIMER
 EARLIEST: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 Key = tuple[int, ...]
+"""Identifies a row of the history; see `Change.key`."""
 
 
 class Link(NamedTuple):
@@ -87,6 +88,8 @@ def last_actions(
 
 
 class _Search:
+    """One run of `find_consequences`, which explains the arguments. `given` are its `actions`."""
+
     def __init__(
         self,
         history: HistoryReader,
@@ -150,6 +153,7 @@ class _Search:
     # --- timers ---
 
     def _timer_links(self, rows: list[Row]) -> Iterator[Link]:
+        """Yield a link to the action that ran or ended each timer which these rows set. Note pending ones."""
         timers = [row for row in rows if row.called == "ctx.timer" and self._lineage.kind_of(row) == TIMER]
         runs = {(row.action, target_of(row.former)) for row in rows if row.kind == TIMER and not row.depth}
         for row, end in zip(timers, map(self._past_undos, self._lineage.timer_ends(timers)), strict=True):
@@ -188,6 +192,7 @@ class _Search:
         return target, fields.get("name", "")
 
     def _is_followed(self, row: Row, end: TimerEnd, timer: bytes | None) -> bool:
+        """Whether the fate of a timer counts as a consequence of `row`, which set it. `timer` is its data."""
         if timer is None:  # a patch has replaced it, and any other state names the same object
             last = self._history.last_state(end.oid)
             timer = last.data if last else None
@@ -203,7 +208,11 @@ class _Search:
         return self._history.declarations.undo_policy(kind) == "skip"
 
     def _note_pending(self, row: Row, end: TimerEnd, *, is_set_again: bool) -> None:
-        """Note a timer that repeats: by `every_s`, or as a consequence set it on its object or offspring."""
+        """Record a pending timer in `repeating` if it will keep causing actions.
+
+        That is so if it has `every_s`, has had idle runs, or `is_set_again` by the run of a timer on the same
+        object. It is also so if its entity was spawned by a consequence, as when a fire spreads.
+        """
         history = self._history
         found = self._found
         timer = fields_of(history.stored_image(end.oid)) or {}
@@ -223,6 +232,7 @@ class _Search:
     # --- entities ---
 
     def _entity_links(self, rows: list[Row]) -> Iterator[Link]:
+        """Record what these rows created, and yield links to the acts and touches of those entities."""
         history = self._history
         found = self._found
         spawned = dict[int, UUID]()

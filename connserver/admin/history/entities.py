@@ -42,17 +42,24 @@ class EntityHistory:
         self._reader = reader
         self._body = reader.body_of(oid)
         self._stored = reader.stored_image(self._body)
+        """The state of the current body; None if the entity was removed or is being handed over."""
         self.bodies = {oid, self._body}
         """The known bodies. Searching for the others is slow, and most entities never move."""
         self._has_all_bodies = False
         self._unread: dict[int, Iterator[Change]] = {}
+        """By body, the rows that `_peek` has not fetched yet, newest first."""
         self._next_rows: dict[int, Change | None] = {}
+        """By body, the row that `_peek` has fetched but no stay has taken; None if no row is left."""
         self._stays: list[_Stay] = []
+        """The stays read so far, newest first, so that a stay's index is minus its rank."""
         self._changes: list[Change] = []
         self._walk = self._read_stays()
+        """Shared by all methods. Each step reads one older row into `_stays` and `_changes`."""
         self._stored_timers: set[int] = set()
+        """The IDs under which the entity's timers are known to have been stored."""
         self._timer_rows = cache(lambda stored: list(reader.stored_changes(stored)))
         self._moved_timers: dict[tuple[int, ...], list[Change]] = {}
+        """Caches `StoredHistory.timers_moved`, by the key of a body's row."""
 
     def image(self) -> Image | None:
         """Return the newest state, even during a handover, or None if the entity was removed."""
@@ -97,7 +104,7 @@ class EntityHistory:
                     self._changes.append(_relocated(row, self.oid, stay, *states))
                 yield stay
                 if row.before is None:
-                    break
+                    break  # the spawn or arrival with which this stay began
             body = self._body_before(row)
 
     def _peek(self, body: int) -> Change | None:

@@ -30,6 +30,7 @@ NO_RUNS: Final = (HANDOVER, *CLEANUP_HANDLERS)
 
 
 def _columns(table: str) -> str:
+    """Return the SQL expressions for the fields of `Row`, in their order."""
     plain = ("oid", "op", "number", "action", "depth", "user_oid", "user_name", "called", "kind")
     return (
         f"{', '.join(f'{table}.{name}' for name in plain)}, "
@@ -42,10 +43,12 @@ _IS_RUN: Final = f"""
 run.kind = '{TIMER}' AND run.former IS NOT NULL AND run.depth = 0 AND run.user_oid = 0 AND run.user_name = ''
     AND run.called <> ALL(%(no_runs)s)
 """
+"""Whether the row `run` is a timer that fires: its deletion at the start of an action of the server."""
 _NEXT_ROW: Final = """
 SELECT * FROM history WHERE oid = chain.oid AND (op, number) > (chain.op, chain.number) AND round <= %(round)s
 ORDER BY op, number LIMIT 1
 """
+"""The row of the same object that follows the row `chain`."""
 READ_ROWS: Final = f"""
 SELECT {_columns("history")} FROM history WHERE action = ANY(%(actions)s) AND round <= %(round)s
 ORDER BY action, depth, op, number
@@ -72,7 +75,11 @@ SELECT chain.runs, chain.oid, {_IS_RUN}, {_columns("run")}
 FROM (SELECT DISTINCT ON (origin) * FROM chains ORDER BY origin, runs DESC) AS chain
 LEFT JOIN LATERAL ({_NEXT_ROW}) AS run ON true ORDER BY origin
 """
-"""The recursion skips idle runs, of which a timer can have tens of thousands a day."""
+"""One `TimerEnd` for each given row that set a timer, in the same order (`origin`).
+
+The recursion skips idle runs, of which a timer can have tens of thousands a day. A run is idle if its only
+other row, `again`, creates a timer.
+"""
 READ_SETTERS: Final = f"""
 WITH RECURSIVE chain (run, timer, action, oid, op, number, continues) AS (
     SELECT NULL::uuid, NULL::bytea, action, 0::bigint, 0::bigint, 0, true
@@ -91,12 +98,17 @@ WITH RECURSIVE chain (run, timer, action, oid, op, number, continues) AS (
 SELECT chain.run, chain.timer, {_columns("history")}
 FROM (SELECT * FROM chain WHERE run IS NOT NULL LIMIT %(limit)s) AS chain JOIN history USING (oid, op, number)
 """
+"""For each action that ran a timer: that action, the timer's state, and the row that set the timer.
+
+The recursion goes on to the setter's own action, unless that has a user or a source.
+"""
 READ_ACTS: Final = """
 SELECT user_oid, action FROM history WHERE user_oid = ANY(%(oids)s) AND user_oid <> oid AND user_oid <> 0
     AND round <= %(round)s
 UNION SELECT user_oid, action FROM history WHERE oid = ANY(%(oids)s) AND user_oid = oid AND round <= %(round)s
 ORDER BY action
 """
+"""The actions whose source is one of these objects. The first half fits the partial index `history_user`."""
 
 
 class Row(NamedTuple):
@@ -150,8 +162,9 @@ class Lineage:
         self._connection = connection
         self._round = last_round
         self._setters: dict[UUID, tuple[bytes, Row] | None] = {}
-        """For each run, the state of its timer and the row that set it."""
+        """By action, the state of the timer that it ran and the row that set it; None if none is known."""
         self._authors: dict[UUID, str] = {}
+        """By action, the player to whom it goes back, or "" for the server or an operator."""
 
     def _select(self, query: str, **arguments: Any) -> list[tuple[Any, ...]]:
         constants = {"round": self._round, "no_runs": list(NO_RUNS)}

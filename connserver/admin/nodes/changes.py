@@ -153,6 +153,7 @@ class _NodeChange:
         self._nodes = dict(self._active)
         """The node list after the change."""
         self._added = self._removed = ""
+        """The names that `add` and `remove` were given; "" if the change has no such node."""
         self._history_since = 0.0
         """When the change history begins. The final status may not say, because the nodes have restarted."""
 
@@ -178,6 +179,8 @@ class _NodeChange:
         """Remove a node. If it was already removed on another machine, only the file changes."""
         if name == self._added:
             raise ClusterError(f"{name} cannot replace itself: choose another name for the new node")
+        # A repeated command can name a node that has left both lists: its replacement is already active, or
+        # its groups are still moving.
         is_repeated = self._added in self._active or self._has_groups(name)
         if name not in self._active and name not in self._written and not is_repeated:
             raise ClusterError(f"there is no node {name}; the nodes are {', '.join(self._active)}")
@@ -199,6 +202,7 @@ class _NodeChange:
     def apply(self) -> None:
         """Ask for approval, and activate the new node list."""
         leaving = {name for name, node in self._active.items() if node.leaving}
+        # The forecast covers only the parts of the change that the cluster does not have yet.
         added = "" if self._added in self._active else self._added
         removed = self._removed if self._removed in self._active else ""
         lines = forecast_from(self._status, leaving).after(added=added, removed=removed)

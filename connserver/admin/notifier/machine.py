@@ -72,19 +72,27 @@ class Notifier:
         self.notices = {notice.name: notice for notice in notices}
         self.is_sender = False
         self.failures = 0
+        """Failed deliveries in a row. A delivery by any host resets it."""
         self.retry_at = -inf
         self._node = node
-        self._ticket = self._last_ticket = 0
+        self._ticket = 0
+        """0 while this notifier cannot send, and so takes no part in the election."""
+        self._last_ticket = 0
+        """The highest ticket of any notifier at the last poll."""
         self._was_able = self._was_first = False
         """As of the previous poll."""
         self._is_outage = False
         """Whether no host can deliver messages."""
         self._causes: dict[Key, _Cause] = {}
         self._seen_at: dict[Key, float] = {}
+        """When each announced or pending alert last counted as present."""
         self._ends: list[tuple[float, Key]] = []
+        """When which alert was reported as resolved, within FLAP_WINDOW_S."""
         self._observed_at = now
         self._starting_until = now + PLANNED_AFTER_S
+        """Until then, alerts are attributed to the cluster's start; -inf once it has been healthy."""
         self._sent_at = self._warned_at = -inf
+        """When any host last delivered a message, and one about a warning."""
 
     @property
     def report(self) -> NotifierReport:

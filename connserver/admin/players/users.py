@@ -200,17 +200,18 @@ def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit =
     if search and not after:
         exact_match = _find_login(admin, search) if len(search) <= USER_NAME_CHARS else None
         users += _with_names(admin, kinds, [exact_match] if exact_match else [])
-        after = "names.0."
+        after = "names.0."  # the start of the first scan
     scans = name_scans(kinds, search)
     deadline = admin.clock.monotonic() + PAGE_TIMEOUT_S
     while cursor := _parse_name_cursor(after):
         number = int(cursor[1])
+        after_oid = cursor[2]
         if number >= len(scans):
-            after = FIRST_PAGE
+            after = FIRST_PAGE  # the chosen names are done, and the login names follow
         elif len(users) >= limit or admin.clock.monotonic() > deadline:
             return Users(users, after)
         else:
-            page = _search_names(admin, kinds, scans[number], search, cursor[2], limit - len(users))
+            page = _search_names(admin, kinds, scans[number], search, after_oid, limit - len(users))
             users += page.users
             after = f"names.{number}.{page.next}" if page.next else f"names.{number + 1}."
     if len(users) >= limit:
@@ -237,6 +238,7 @@ def _search_names(
     cursor = page.next
     for stored in page.rows:
         login, chosen = scan.read(stored)
+        # A user whose login name has the text is listed later, with the login names.
         is_match = login and text in search_form(chosen) and search.lower() not in login.lower()
         if is_match and (user := _find_login(admin, login)) is not None:
             users.append(

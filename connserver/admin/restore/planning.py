@@ -87,11 +87,16 @@ class Plan(Struct, frozen=True):
 
 
 class _Present(NamedTuple):
+    """What is known of the game data that a restore replaces. The defaults mean that it cannot be read."""
+
     objects: int | None = None
     table_bytes: int = 0
     firsts: tuple[int, ...] = ()
+    """The first partition of each group."""
     views: tuple[str, ...] = ()
+    """The operator's own SQL views, which the restore drops."""
     lacks_changes: bool = False
+    """Whether the logs of a stopped game have changes that the database lacks."""
     ledger: list[Image] | None = None
 
 
@@ -175,7 +180,10 @@ def plan_restore(
 
 
 def choose_groups(initial: int, present: tuple[int, ...], stored: tuple[int, ...]) -> tuple[int, ...]:
-    """Keep the present groups or, if they are unknown, the backup's, provided that splits lead to them."""
+    """Keep the present groups or, if they are unknown, the backup's, provided that splits lead to them.
+
+    `initial` is the number of groups before any split. The tuples have the first partition of each group.
+    """
     unsplit = even_groups(initial).firsts
     return next(firsts for firsts in (present, stored, unsplit) if firsts[:initial] == unsplit)
 
@@ -201,7 +209,7 @@ def _read_present(config: ClusterConfig, former_id: str) -> _Present:
         if was_running:  # its shutdown archives the logs
             return present
         return present._replace(lacks_changes=not has_archived(connection, log_heads(config)))
-    return _Present(None if former_id else 0)
+    return _Present(objects=None if former_id else 0)  # without an ID, there is no game data to count
 
 
 def _measure(connection: BoundedConnection) -> _Present:

@@ -43,6 +43,7 @@ from partition.interface.undo import MergeRules, erasing_actions, without_zone
 from partition.interface.worlds import place_of
 
 Reason = tuple[Cause, str]
+"""Why something is not restored. The string continues a sentence that begins with its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +54,11 @@ class _Changed:
     changes: list[Change]
     last: Image
     is_from_area: bool
+    """Whether it was spawned in the area."""
     then: Fields | None
+    """Its fields at the time, or None if it did not exist yet."""
     now: Fields | None
+    """Its present fields, or None if it was removed."""
 
 
 class AreaEntities:
@@ -67,8 +71,11 @@ class AreaEntities:
         self._layout = layout
         self._since = since
         self._former_timers: dict[int, dict[int, list[Image]]] = {}
+        """Caches `_timers_then_in`, by partition."""
         self._chosen: dict[int, _Changed] = {}
+        """Those of `_entities` that are restored."""
         self._entities: dict[int, _Changed] = {}
+        """By ID, all entities of the map that differ from their state at the time, in the area or not."""
         for oid in changed:
             if (entity := self._read(oid)) is not None and entity.history.oid not in self._entities:
                 self._entities[entity.history.oid] = entity
@@ -90,7 +97,7 @@ class AreaEntities:
 
     @property
     def spreading_kinds(self) -> set[str]:
-        """The kinds of those among them that no player has spawned, and that can spawn more."""
+        """The kinds of the `removed` entities that no player has spawned, and that can spawn more."""
         unattended = (self._chosen[oid] for oid in self.removed if not self._chosen[oid].changes[-1].user)
         return {entity.last.kind for entity in unattended if self._is_restless(entity)}
 
@@ -263,6 +270,7 @@ class AreaEntities:
         history = self._history
         bodies = {body for entity in self._chosen.values() for body in entity.history.bodies}
         actions = {change.action for entity in self._chosen.values() for change in entity.changes}
+        # The actions that also changed something outside the restore; see `contents`.
         exchanges = {
             row.action
             for row in history.lineage.rows_of(actions)
@@ -310,6 +318,7 @@ class AreaEntities:
             if not is_same_call(now, then):
                 image = entity.history.timer_image(Image(entity.history.oid, TIMER, 1, packb(now or then)))
                 assert image is not None
+                # An empty tuple makes the worker accept a pending timer whose due time has changed.
                 volatile = None if now is None else ()
                 yield ObjectUndo(image, now, then, MergeRules(), (), entity.history.oid, volatile)
 

@@ -101,22 +101,24 @@ class _Refusal(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ObjectUndo:
-    """What happens to an object. `timers` names its pending timers.
-
-    `before` equals `after` for an object of which only a timer changes. `entity` is the id of the entity
-    that the object is, or whose timer it is, or else 0. For `volatile`, see `Step`; `newest` is then the key
-    of the last change that the plan knows. `remark` tells the operator more than the fields do.
-    """
+    """What happens to an object."""
 
     image: Image
     before: Fields | None
+    """The fields before the undo, which are the present ones; None if the object does not exist."""
     after: Fields | None
+    """The fields after the undo; None if it deletes the object. Equals `before` if only a timer changes."""
     rules: MergeRules
     timers: tuple[str, ...]
+    """The names of its pending timers."""
     entity: int = 0
+    """The ID of the entity that the object is, or whose timer it is, or else 0."""
     volatile: tuple[Path, ...] | None = None
+    """None unless the object keeps changing by itself; see `partition.features.undo.steps.Step`."""
     newest: tuple[int, ...] = ()
+    """With `volatile`, the key of the last change that the plan knows."""
     remark: str = ""
+    """Tells the operator more than the fields do."""
 
 
 @dataclass(slots=True)
@@ -310,6 +312,7 @@ class _Planner:
         self._ignored = ignored
         self._restores = restores
         self._restored: dict[int, list[Change]] = {}
+        """By entity, the changes that `restores` have made to it."""
         self._oldest: dict[int, tuple[int, ...]] = {}
         """By object, the position of its oldest change among the actions."""
         self._rollbacks: dict[int, tuple[int, ...]] = {}
@@ -318,8 +321,11 @@ class _Planner:
         self._plan = Plan(declarations.masking, payments.actions)
         self._objects: dict[int, _Tracked] = {}
         self._undone: set[UUID] = set()
+        """The actions that this plan has reversed so far."""
         self._timers_run: set[int] = set()
+        """The timers whose runs are among those actions."""
         self._spawned: set[int] = set()
+        """The entities that any of the considered actions has spawned."""
 
     def plan(self, actions: Sequence[list[Change]]) -> Plan:
         """Return the plan for these actions."""

@@ -49,6 +49,7 @@ class Ties:
         self._links = {link for link in found.links if self._is_tie(link)}
         """The links that still tie two actions together."""
         self._links_of: dict[UUID, list[Link]] = defaultdict(list)
+        """By action, all links from or to it, including those that no longer tie."""
         for link in found.links:
             self._links_of[link.cause].append(link)
             self._links_of[link.action].append(link)
@@ -57,9 +58,11 @@ class Ties:
             for action, reason in found.unfollowed.items()
             if action in self._rows
         }
+        """The actions that are not reversed, each with its first reason. It grows with every round."""
         self._held: set[UUID] = set()
         """The actions that stay only because they are tied to another one that does."""
         self._joins = {action for action, rows in self._rows.items() if only_creates_avatar(rows)}
+        """The actions that only created an avatar. They stay without a reason, and are never listed."""
         self._stays |= {action: KeptAction(self._rows[action], "conflict", "") for action in self._joins}
         timer_targets = {timer_of(row).get("target", 0) for row in changes} - {0}
         self._own = {oid for oid in timer_targets if self._is_users(oid)}
@@ -111,6 +114,10 @@ class Ties:
         return changes
 
     def _without_spent(self, row: Change, *, sets_spent: bool, ends_spent: bool) -> list[Change]:
+        """Return what the planner sees of a row that may set a spent timer, end one, or both.
+
+        The spent timer's side of the change becomes None. See `Change` for `recorded` and `binds`.
+        """
         target = timer_of(row).get("target", 0)
         if self._is_gone(target or row.oid):
             return [replace(row, before=None, after=None, recorded=row)]
@@ -138,6 +145,7 @@ class Ties:
     # --- holding actions back ---
 
     def _hold_tied(self) -> None:
+        """Spread `_stays` along the links. A chosen action is untied from its timer's setter instead."""
         pending = list(self._stays)
         while pending:
             action = pending.pop()

@@ -22,8 +22,7 @@ if TYPE_CHECKING:
     from connserver.protocol.encodings import Encoding
 
 REPLY_TIMEOUT_S: Final = 10.0
-"""Longer than a full game holds a login before it refuses it."""
-"""How long to wait for outstanding replies after the end of input."""
+"""Longer than a full game holds a login before it refuses it. Also limits the wait after the input ends."""
 ASCII_WHITESPACE: Final = " \t\r\n"
 """Only these are stripped from a message, because other white space can be part of its last value."""
 MAX_LINE_BYTES: Final = 1 << 20
@@ -163,6 +162,7 @@ class Terminal:
         self._as_json = as_json
         self._partial_line = b""
         self._types: dict[str, Mapping[str, str]] = {}
+        """By method, the type of each argument."""
         self._failed = False
 
     def run(self) -> int:
@@ -181,6 +181,7 @@ class Terminal:
                 return self._finish()
 
     def _send_lines(self, data: bytes) -> bool:
+        """Send the lines that `data` completes. Return False at the end of the input, when it is empty."""
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         if not data and self._partial_line:
             lines.append(self._partial_line)
@@ -236,6 +237,7 @@ class Terminal:
         return self._types.get(method, {})
 
     def _receive(self, timeout_s: float) -> bool:
+        """Print the next message, and return whether one has arrived in time."""
         received = self._client.receive(max(timeout_s, 0.001))
         if received is None:
             return False

@@ -143,7 +143,7 @@ purchase_command.add_command(hidden_alias("dismiss", remove_command))
 
 
 def _read_orders(file: BinaryIO) -> list[str]:
-    """Return the first cell of each line. One without a digit, in the first line, is a heading."""
+    """Return the first cell of each line, without a heading. An order has a digit, or is ten capitals."""
     if len(content := file.read(MAX_FILE_BYTES + 1)) > MAX_FILE_BYTES:
         raise click.UsageError(f"{file.name} is larger than {MAX_FILE_BYTES >> 20} MiB; split it")
     try:
@@ -152,9 +152,12 @@ def _read_orders(file: BinaryIO) -> list[str]:
         text = content.decode("latin-1").replace("\r", "\n")  # order numbers are ASCII
     if "\0" in text:
         raise click.UsageError(f"{file.name} is not a text file; unpack it, or save it as CSV")
+    # Unquote the cells, so that a line break inside one does not begin a row.
     lines = re.sub(r'"[^"]*"', lambda cell: cell[0][1:-1].replace("\n", " "), text).split("\n")
+    # Excel's files can begin with a line such as `sep=;`.
     cells = [cell for line in lines if (cell := re.split("[,;\t]", line)[0].strip()) and cell != "sep="]
-    return cells if cells and re.search(r"\d|^[A-Z]{10}$", cells[0]) else cells[1:]
+    begins_with_order = bool(cells and re.search(r"\d|^[A-Z]{10}$", cells[0]))
+    return cells if begins_with_order else cells[1:]
 
 
 def _run(
@@ -176,7 +179,8 @@ def _run(
                 break
             except ClusterError as error:
                 echo(f"{order[:64]}: {error}", err=True)
-                failures += not isinstance(error, NotFound)
+                if not isinstance(error, NotFound):  # an unknown order is no sign of an outage
+                    failures += 1
                 if failures == MAX_FAILURES:
                     break
     if as_json:

@@ -22,7 +22,9 @@ class _Input(NamedTuple):
     method: str
     args: Message
     time: float
+    """The server time that is sent with the input."""
     sent_at: float
+    """The local time at which it was first sent."""
 
 
 class AvatarInputs:
@@ -35,11 +37,17 @@ class AvatarInputs:
         """The heading that the player holds, and the one with which the last steer was sent."""
         self._link = link
         self._zone = ""
+        """The zone that gets the inputs; "" while there is none, as during a reconnect."""
         self._number = self._ack = 0
+        """The number of the last input that was sent, and of the last that the zone has acknowledged."""
         self._move: _Input | None = None
         """The last steer or walk. Its number is 0 if it was dropped or lost."""
         self._pending: list[_Input] = []
-        self._needs_resend = self._needs_steer = False
+        """The unacknowledged inputs, oldest first."""
+        self._needs_resend = False
+        """Whether `flush` must send `_pending` again, after a `redirect`."""
+        self._needs_steer = False
+        """Whether `flush` must send the held direction."""
         self._steered_at = 0.0
 
     @property

@@ -62,7 +62,10 @@ class WorldMap:
         return self._ground(x * self.resolution, y * self.resolution, level)[1]
 
     def _ground(self, column: float, row: float, level: float) -> tuple[float, bool | None]:
-        """Return the level of a tile's floor that is nearest to `level`, and what `is_free` says there."""
+        """Return the level of a tile's floor that is nearest to `level`, and what `is_free` says there.
+
+        A *level* is a height above the map's origin, in hundredths of a unit.
+        """
         x, y = column / self.resolution, row / self.resolution
         if not self._contains(x, y):
             return 0, False
@@ -70,11 +73,12 @@ class WorldMap:
         if chunk is None:
             return level, None
         if self.floors:
+            # Each floor has two layers: its levels and its walls. Level 0 means that it has no ground here.
             levels = [ids[line * CHUNK_TILES + bit] for ids in chunk.layers[::2]]
             distances = [abs(each - level) if each else inf for each in levels]
             number = distances.index(min(distances))
             level = levels[number]
-            line = line + number * CHUNK_TILES
+            line += number * CHUNK_TILES  # `solid` has a bit mask for each row, floor after floor
         return level, line >= len(chunk.solid) or not chunk.solid[line] >> bit & 1
 
     def tile(self, layer: str | int, x: float, y: float) -> int | None:
@@ -97,6 +101,7 @@ class WorldMap:
         return 0 <= x < self.width and 0 <= y < self.height
 
     def _locate(self, x: float, y: float) -> tuple[Chunk | None, int, int]:
+        """Return the chunk of a point, or None if it is not loaded, and the point's column and row in it."""
         x, y = x * self.resolution, y * self.resolution
         cx, column = divmod(int(x), CHUNK_TILES)
         cy, row = divmod(int(y), CHUNK_TILES)
@@ -114,8 +119,10 @@ class ChunkLoader:
         self._link = link
         self._requests = 0
         self._retry_at = 0.0
+        """After a failed request, no chunk is requested before this local time."""
 
     def load_around(self, tiles: WorldMap, x: float, y: float, sight: float) -> None:
+        """Request the missing chunks around a point, nearest first. The arguments are in the map's units."""
         x = x * tiles.resolution
         y = y * tiles.resolution
         sight = sight * tiles.resolution
@@ -151,6 +158,7 @@ class ChunkLoader:
 
 
 def _span(center: float, reach: float, size: int) -> range:
+    """Return the chunks within `reach` of `center` on an axis of length `size`. All three are in tiles."""
     return range(
         int(max(0, center - reach)) // CHUNK_TILES, int(min(size - 1, center + reach)) // CHUNK_TILES + 1
     )

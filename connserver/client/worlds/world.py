@@ -77,17 +77,20 @@ class World(Generic[S]):
         self.gone = ""
         self._link = link
         self._room: Room[Any]
+        """The room that stands for the membership. `Worlds.join` sets it once the join has returned."""
         self._state = WorldState()
         self._entities: dict[str, Entity[Any]] = {}
         self._listeners: dict[str, list[Callable[[Any], object]]] = {}
         self._inputs = AvatarInputs(link)
         self._rejections = Inputs(name)
+        """Only logs the inputs that the server has rejected; `_inputs` sends them."""
         self._loader = ChunkLoader(name, link)
         self._wants_chunks = chunks
         self._upkeep: asyncio.TimerHandle | None = None
         self._place: list[object] = []
         """The values of _MAP_IDENTITY."""
         self._delay = self._eased_at = 0.0
+        """How far `render_time` is behind the server's clock (0 until first read), and when it was eased."""
         self._delayed: deque[_DelayedFrame] = deque()
         self._delay_timer: asyncio.TimerHandle | None = None
 
@@ -230,6 +233,7 @@ class World(Generic[S]):
         inputs = self._inputs
         is_active = bool(self._entities) and (inputs.needs_upkeep or self.me._trajectory is not None)
         avatar = state.entities.get(state.avatar) if is_active else None
+        # Applying the frame changes `avatar` in place. An idle avatar needs no comparison, and is None.
         before = (avatar.route, avatar["speed"]) if avatar else None
         changes = None if self.gone else state.apply(frame)
         if changes is None:
@@ -260,7 +264,8 @@ class World(Generic[S]):
     def _set_map(self, description: Mapping[str, Any]) -> bool:
         """Return whether the avatar is on another map or instance now."""
         place = [description.get(name) for name in _MAP_IDENTITY]
-        if is_new_place := place[:2] != self._place[:2]:
+        is_new_place = place[:2] != self._place[:2]  # the name and the instance
+        if is_new_place:
             self._show_delayed(inf)
             for entity in self._entities.values():
                 entity._trajectory = None
@@ -271,7 +276,7 @@ class World(Generic[S]):
         return is_new_place
 
     def _apply(self, changes: WorldChanges, time: float) -> None:
-        """Apply a frame's changes. Removals and others' events wait until `time` is drawn."""
+        """Apply a frame's changes. Removals and others' events wait until `time` is drawn, unless it is 0."""
         entities = self._entities
         avatar = self._state.avatar
         now = self._link.now

@@ -58,15 +58,17 @@ class _Unattended:
 
 
 class FullBackups:
-    """`taken_at` is the time of the latest backup, or 0. `has_base`: the last step can be restored."""
+    """Decides when a full backup is due, takes it, and remembers which ones are intact."""
 
     def __init__(
         self, config: ClusterConfig, directory: BackupDirectory, continuous: ContinuousBackup
     ) -> None:
         self.taken_at = 0.0
+        """The Unix time of the latest backup that is not known to be damaged, or 0 if there is none."""
         self.has_base = False
+        """Whether the last step can be restored. `scheduled.Backups` clears it when a new chain starts."""
         self.verified = ""
-        """The latest backup that is known to be intact."""
+        """The name of the latest backup that is known to be intact. "" makes `run` verify it again."""
         self.damaged: frozenset[str] = frozenset()
         """Files that no longer count. They stay, because the cause may be elsewhere."""
         self._config = config
@@ -74,6 +76,7 @@ class FullBackups:
         self._directory = directory
         self._continuous = continuous
         self._web_files_due = 0.0
+        """The earliest time at which changed web files may cause another backup."""
         with suppress(OSError):  # the first run reports it
             self._latest(directory.catalog(), time.time())
 
@@ -136,7 +139,10 @@ class FullBackups:
         return True
 
     def _try_cut(self) -> Position | None:
-        """A full backup is useful even while steps fail, which has its own alert."""
+        """Write a step and return its position, or None if continuous backups are off or the step fails.
+
+        A full backup is useful even while steps fail, which has its own alert.
+        """
         if not self._continuous.is_enabled:
             return None
         try:
@@ -146,6 +152,11 @@ class FullBackups:
         return step.position
 
     def _take(self, now: float, previous: str, start: Position | None) -> None:
+        """Write and verify a backup.
+
+        `previous` names the latest backup, whose size estimates the space needed, or is "". `start` is the
+        position of the step just before the dump. Without one, no increments can build on this backup.
+        """
         folder = self._directory.path
         series = self._directory.series
         self._directory.create(with_folder=False)

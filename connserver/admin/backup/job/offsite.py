@@ -45,8 +45,11 @@ class OffsiteCopy:
 
     def __init__(self, config: ClusterConfig, directory: BackupDirectory, fulls: FullBackups) -> None:
         self.is_uploader = True
+        """False while another machine of the cluster uploads; see `UploaderChoice`."""
         self.is_continuous = wants_increments(config.backup, [], config.cluster.name)
+        """Whether the remote gets increments as well as full backups."""
         self.newest: tuple[float, Position | None] = 0.0, None
+        """The time is 0 if the remote has no backup. The position is None without increments."""
         self._config = config.backup
         self._directory = directory
         self._fulls = fulls
@@ -54,12 +57,20 @@ class OffsiteCopy:
         self._remote = RemoteCopy(config.backup, config.file.parent)
         self._server = RcloneServer(self._remote)
         self._listed_at = 0.0
+        """When the remote was last listed; 0 makes the next `synchronize` list it."""
         self._audited_at = 0.0
+        """The `_listed_at` of the last search for damaged copies. Each listing is followed by one search.
+
+        While it is 0, that search also covers all files of the newest moment.
+        """
         self._is_streaming = False
+        """Whether `send_steps` uploads. Only `synchronize` sets it, after it has listed the remote."""
         self._lock = threading.RLock()
         """Guards the attributes below, and the newest moment."""
         self._queue: deque[str] = deque(maxlen=MAX_QUEUED_FILES)
+        """The names of the latest new files. They stay here after their upload, until pushed out."""
         self._copies: set[str] = set()
+        """The names of the files that the remote is believed to have intact."""
 
     def enqueue(self, names: Iterable[str]) -> None:
         """Leave new files for `send_steps`."""
@@ -109,7 +120,9 @@ class OffsiteCopy:
     def _choose_uploader(self, now: float) -> None:
         is_uploader = True
         if self._choice.has_preferred_peer(now):
-            is_uploader = self._choice.is_peer_late(self._catalog(), self._fulls.taken_at, self._listed_at)
+            is_uploader = self._choice.is_peer_late(
+                self._remote_catalog(), self._fulls.taken_at, self._listed_at
+            )
         if is_uploader and not self.is_uploader:
             self._list(now)
         self.is_uploader = is_uploader
@@ -137,7 +150,9 @@ class OffsiteCopy:
             with suppress(FileNotFoundError):  # it has just expired
                 if (self._directory.path / name).stat().st_size != sizes[name]:
                     suspects.append(name)
-        intact = sizes.keys() - self._intact(local, suspects)
+        # If the sizes differ and the local file is intact, it is the copy that is damaged.
+        damaged_copies = self._intact(local, suspects)
+        intact = sizes.keys() - damaged_copies
         if self.is_uploader:
             _report_lost((known - intact) & local.names)
         self._remove_copies(known - intact)
@@ -149,7 +164,7 @@ class OffsiteCopy:
         local = self._local_catalog()
         has_new_full = False
         for batch in plan_uploads(
-            local, self._catalog(), self._config, now, is_continuous=self.is_continuous
+            local, self._remote_catalog(), self._config, now, is_continuous=self.is_continuous
         ):
             with self._lock:
                 streamed = set(self._queue) if self._is_streaming else set()
@@ -170,14 +185,14 @@ class OffsiteCopy:
         names = share_of_hour(local.names, now, DOWNLOAD_PERIOD_HOURS if download else DAY_HOURS)
         if not self._audited_at and (newest := local.find_moment(now + CLOCK_TOLERANCE_S)):
             names.update(local.files_of(newest))
-        names &= self._catalog().names
+        names &= self._remote_catalog().names
         damaged = self._intact(local, self._remote.differing(names, self._directory.path, download=download))
         _report_lost(damaged)
         self._remove_copies(damaged)
         return bool(damaged)
 
     def _expire(self, now: float) -> None:
-        catalog = self._catalog()
+        catalog = self._remote_catalog()
         series = self._directory.series
         taken = series.among(catalog.names).values()
         # While full backups fail, the earlier ones may be all that can repair the game.
@@ -188,7 +203,7 @@ class OffsiteCopy:
         self._remove_copies(names)
 
     def _intact(self, local: Catalog, names: Iterable[str]) -> list[str]:
-        """Select the local files that are undamaged."""
+        """Select the local files that are undamaged. Damaged increments are deleted."""
         intact = []
         for name in names:
             entry = parse_name(name)
@@ -206,7 +221,7 @@ class OffsiteCopy:
     def _local_catalog(self) -> Catalog:
         return self._directory.catalog().without(self._fulls.damaged)
 
-    def _catalog(self) -> Catalog:
+    def _remote_catalog(self) -> Catalog:
         series = self._directory.series
         with self._lock:
             return Catalog.of(self._copies, series.cluster).of_game(series.cluster_id)
@@ -230,7 +245,7 @@ class OffsiteCopy:
 
     def _find_newest(self) -> None:
         own_id = self._directory.series.short_id
-        catalog = Catalog(entry for entry in self._catalog().entries if entry.cluster_id == own_id)
+        catalog = Catalog(entry for entry in self._remote_catalog().entries if entry.cluster_id == own_id)
         if catalog.moments:
             newest = catalog.moment_at(None)
             self.newest = newest.time, newest.position

@@ -35,7 +35,9 @@ class GameDirectory:
         self.staged = upload / GAME
         self.manifest = msgspec.json.decode((upload / MANIFEST).read_bytes(), type=Manifest)
         self._previous = upload / "previous"
+        """Hard links to the files from before the first `switch`, for `restore`. It appears atomically."""
         self._switched = upload / "switched"
+        """A marker for a completed `switch`. It is on disk, because each stage is a separate process."""
         self.record = Record()
         with suppress(FileNotFoundError):
             self.record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
@@ -118,6 +120,10 @@ class GameDirectory:
         return Record(files, settings, self.record.requirements, self.manifest.provenance)
 
     def _mirror(self, source: Path, names: list[str]) -> None:
+        """Link the files `names` of `source` into the game's directory, and delete the other recorded files.
+
+        Each file is replaced atomically, and cluster.toml last.
+        """
         for name in sorted({*self.record.files} - {*names}):
             if (self.path / name).is_file():
                 (self.path / name).unlink()

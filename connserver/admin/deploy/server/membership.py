@@ -35,18 +35,23 @@ ARCHIVE_TIMEOUT_S: Final = 300.0
 
 
 def with_cluster_nodes(game: GameDirectory) -> None:
-    """In a cluster on several machines, give the staged cluster.toml what belongs to the cluster."""
+    """Rewrite the staged cluster.toml in place, so that deploying it keeps the cluster's nodes.
+
+    The developer's file does not list the machines that have joined. It gets them from the active settings,
+    and the cluster's other keys from the deployed file; see `with_cluster_settings`.
+    """
     deployed = game.path / SETTINGS
     staged = game.staged / SETTINGS
-    if game.manifest.drops_nodes:
+    if game.manifest.drops_nodes:  # the file lists the machines of a former cluster
         _rewrite(staged, with_one_node(decode_text(staged.read_bytes())))
     if not deployed.exists():
+        return  # the first deployment to this machine
+    active = _active_settings_text(deployed)
+    if not active:
         return
-    files = host_cluster_dir(deployed, Overrides()).glob(f"*/{FILE}")
-    known = (stored_settings(file.parent).in_force for file in files)
-    active = max(known, key=lambda settings: settings.rank, default=InForce()).text
-    if not active or is_one_machine(with_shared(ClusterConfig(), active).nodes):
-        return
+    active_nodes = with_shared(ClusterConfig(), active).nodes
+    if is_one_machine(active_nodes):
+        return  # on one machine, the developer's file decides the nodes
     try:
         text = with_cluster_settings(
             decode_text(staged.read_bytes()), decode_text(deployed.read_bytes()), active
@@ -56,15 +61,23 @@ def with_cluster_nodes(game: GameDirectory) -> None:
     _rewrite(staged, text)
 
 
+def _active_settings_text(cluster_file: Path) -> str:
+    """Return the newest shared settings that a node of this machine has stored, as JSON; "" if none has."""
+    node_files = host_cluster_dir(cluster_file, Overrides()).glob(f"*/{FILE}")
+    versions = (stored_settings(file.parent).in_force for file in node_files)
+    return max(versions, key=lambda settings: settings.rank, default=InForce()).text
+
+
 def _rewrite(staged: Path, text: str) -> None:
     with replacing(staged, mode=0o644) as stream:  # it can be a hard link to the deployed file
         stream.write(text.encode())
 
 
 def join(game: GameDirectory, arguments: Sequence[str]) -> str:
-    """Join with the JoinOrder in the input, start the service, and wait until the node has its groups.
+    """Join the cluster, start the service, wait until the new node has its groups, and return its name.
 
-    The machine gets the version that the cluster runs, with the cluster's secrets, not the staged one.
+    `deploy.execution` sends a `JoinOrder` on standard input; `arguments` is unused. The machine gets the
+    cluster's secrets and the version of the game that the cluster runs, not the staged one.
     """
     order = msgspec.json.decode(sys.stdin.buffer.read(), type=JoinOrder)
     file = game.path / SETTINGS
@@ -73,12 +86,16 @@ def join(game: GameDirectory, arguments: Sequence[str]) -> str:
     token = Token.parse(order.token)
     game.make_room(order.record)
     if any(order.record.requirements.values()):
+        # The cluster's plugins may need libraries that the staged game has dropped. The staged game's
+        # libraries are installed again afterwards, so that its versions win where the two differ.
         install_former_libraries(game, order.record.requirements)
-        Commands(Path(sys.executable), game.staged).output("install", game.staged)  # its versions prevail
+        Commands(Path(sys.executable), game.staged).output("install", game.staged)
     joined = join_cluster(file, endpoint, token, address=order.host, flags=Overrides(), progress=progress)
     start_service(Commands(Path(sys.executable), game.path), ACCOUNT)
     config = load_cluster(file)
-    callbacks = Callbacks(lambda text: load_cluster(file, text=text), ignore, progress.say)
+    callbacks = Callbacks(
+        load_config=lambda text: load_cluster(file, text=text), approve=ignore, say=progress.say
+    )
     with Admin(config, Locations(config), lazy=True) as admin:
         wait_for_node(admin, joined.name, joined.address, joined.replaces, callbacks)
         if config.shares_embedded:
@@ -88,3 +105,4 @@ def join(game: GameDirectory, arguments: Sequence[str]) -> str:
 
 
 STAGES: Final[dict[str, Callable[[GameDirectory, Sequence[str]], str]]] = {"join": join}
+"""`server.main` looks up the stages that it does not handle itself here, and replies with their result."""

@@ -67,6 +67,7 @@ def certificate_check(config: ClusterConfig, *, is_required: bool) -> Callable[[
                 _retry_jobs(config)
             problem = _await_job(admin, CERTIFICATES, before, file.exists)
         if not file.exists():
+            # Drop the sentence about the retry that `connserver.supervisor.certificates.process` appends.
             cause = problem.partition(". The next attempt")[0].rstrip(".")
             raise ClusterError(cause or f"{config.https.domain} has no certificate")
 
@@ -74,7 +75,7 @@ def certificate_check(config: ClusterConfig, *, is_required: bool) -> Callable[[
 
 
 def _retry_jobs(config: ClusterConfig) -> None:
-    """The operator may have fixed the DNS or the firewall since the last failure."""
+    """Make failed jobs retry now, since the operator may have fixed the DNS or the firewall."""
     subprocess.run(["systemctl", "reload", unit_name(config)], check=False)
 
 
@@ -134,7 +135,11 @@ def await_archive(admin: Admin, timeout_s: float) -> None:
 def _await_job(
     admin: Admin, role: str, problem_before: str, is_done: Callable[[], bool] = lambda: True
 ) -> str:
-    """Wait until a job has succeeded or failed, and return its problem or ""."""
+    """Wait until a job has succeeded or failed, and return its problem or "".
+
+    `problem_before` is what the job reported before it was retried. The status keeps showing that until the
+    retry ends, so it counts only after RETRY_WAIT_S. A success counts only once `is_done` agrees.
+    """
     started = time.monotonic()
     is_announced = False
     result = ""
@@ -144,6 +149,7 @@ def _await_job(
         may_be_stale = problem == problem_before and time.monotonic() - started <= RETRY_WAIT_S
         if problem and not may_be_stale:
             return problem
+        # A periodic job reports its `last_success` in place of an endpoint.
         result = next((row.endpoint for row in rows if row.role == role), "")
         has_final_result = bool(result) and not result.endswith(CHECKING)
         if has_final_result and not problem and is_done():
