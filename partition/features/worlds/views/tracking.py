@@ -18,7 +18,6 @@ from msgspec import Struct
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.packing import map_header, reusable_packer
 from connserver.protocol.routes import read_route, to_units
-from connserver.world.places import split_place
 from partition.features.core import Core
 from partition.features.worlds.entries import Player
 from partition.features.worlds.records import Locator, locator_id
@@ -160,7 +159,7 @@ class Tracking:
             entity = self._zones.read(body)
             if entity is not None and entity.zone:
                 x, y = read_route(entity.route).position(self._turn.world_time)
-                item = _pack({format_oid(oid): (*split_place(entity.place), to_units(x), to_units(y))})[1:]
+                item = _pack({format_oid(oid): (entity.map, entity.instance, to_units(x), to_units(y))})[1:]
                 sightings.append(Sighting(oid, body, entity.DECLARATION.world.name, item))
             elif body != oid or not self._router.is_local(oid):  # it has left, or this group has split
                 elsewhere.append((oid, oid))

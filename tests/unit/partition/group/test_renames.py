@@ -80,6 +80,16 @@ def test_connected_player_sees_the_new_names(farms: Farms) -> None:
     assert (view.map, view.map.tile("props", 5, 4)) == ("ranch", 300)
 
 
+def test_a_tracked_entity_has_the_new_name_of_its_map(farms: Farms) -> None:
+    world = farms.settled()
+    tracking = {"return self.map": "self.track([self.spawn(Well, at=(7, 7))]); return self.map"}
+    world.use([farms.version(EDITS | tracking, MIGRATIONS)])
+    view = go_home(world, "ann")
+    view.call("land.sow", x=6)
+    world.advance(1.5)
+    assert [each["map"] for each in view.tracked.values()] == ["ranch"]
+
+
 def test_named_objects_indexes_views_and_operators_follow_a_kind(farms: Farms) -> None:
     world = TestWorld([farms.version()])
     ann, admin = world.login("ann"), operator(world)
