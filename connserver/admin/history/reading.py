@@ -358,7 +358,8 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
 def _wait_until_archived(clock: Clock, connection: BoundedConnection, positions: list[int]) -> None:
     for _ in attempts(clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
         rows = connection.execute("SELECT group_id, archived_op FROM partition_groups").fetchall()
-        missing = [group for group, op in rows if op < positions[group]]
+        # A group that a split has created meanwhile has no position, and no earlier changes of its own.
+        missing = [group for group, op in rows if group < len(positions) and op < positions[group]]
         if not missing:
             return
     raise ClusterError(
