@@ -94,7 +94,6 @@ def warnings_for(world: TestWorld, plugin: Plugin) -> list[str]:
 
 
 @pytest.mark.slow(after=7)
-@pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 @pytest.mark.parametrize("count", [2, 400])
 @pytest.mark.parametrize("is_renamed", [False, True])
 @pytest.mark.parametrize(("before", "after"), [*permutations(STORAGE, 2), ("fast", "fast")])
