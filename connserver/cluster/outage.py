@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -85,9 +84,12 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
     absent = tuple(node for node in group.replicas if node not in living)
     with_log = [member for member in group.members if member.status in ABLE and member.node in living]
     if absent and 2 * len(with_log) <= len(group.replicas):
+        one_suffices = 2 * (len(with_log) + 1) > len(group.replicas)
+        conjunction = " or " if one_suffices else " and "
+        nodes = conjunction.join(absent)
         return Outage(
-            f"group {group.id} has no majority without {' and '.join(absent)}",
-            f"{_start(absent)}. If a disk is lost, start an empty machine with its node name, and run "
+            f"group {group.id} has no majority without {nodes}",
+            f"{_start(nodes)}. If a disk is lost, start an empty machine with its node name, and run "
             "`cs-cluster recover --all`",
             needed_nodes=absent,
         )
@@ -98,7 +100,7 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
     if not has_state and holder and holder not in living:
         return Outage(
             f"only the database on {holder} has all data of group {group.id}",
-            f"{_start([holder])}. If its disk is lost, give the other machines five minutes to load any "
+            f"{_start(holder)}. If its disk is lost, give the other machines five minutes to load any "
             "checkpoints, and only then go back to a backup with `cs-cluster restore`",
             needed_nodes=(holder,),
         )
@@ -115,5 +117,5 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
     return Outage(f"no worker can serve group {group.id}", "See `cs-cluster logs`", group.reason)
 
 
-def _start(nodes: Sequence[str]) -> str:
-    return f"Start {' and '.join(nodes)} (`cs-cluster up`)"
+def _start(nodes: str) -> str:
+    return f"Start {nodes} (`cs-cluster up`)"

@@ -111,7 +111,7 @@ def _gateways(node: str, reports: LocalReports) -> Iterable[Alert]:
     for gateway in reports.gateways():
         if gateway.problem:
             text = (
-                f"Gateway {gateway.name} is refusing clients, which connect to other gateways instead: "
+                f"Gateway {gateway.name} is refusing clients, which try any other gateways: "
                 f"{gateway.problem}."
             )
             yield Alert("gateway-refuses", f"process:{gateway.name}", text)

@@ -36,7 +36,7 @@ def test_a_game_that_is_served_without_its_database_is_not_down():
         (without("n1"), "only the database on n1", "Start n1", ("n1",)),
         (without("n1", checkpoints=["n2"]), "is starting", "Wait", ()),
         (without("n1", loaded=["n2"]), "is starting", "Wait", ()),
-        (without("n2", "n3"), "no majority", "Start n2 and n3", ("n2", "n3")),
+        (without("n2", "n3"), "no majority", "Start n2 or n3", ("n2", "n3")),
         (without("n2", "n3", node_state="unreachable"), "cannot reach", "may be serving", ("n2", "n3")),
         (without(needs_recovery=True), "lost its logs", "recover --all", ()),
         (without("n3", holder=""), "from PostgreSQL", "Make its database available", ("n3",)),
