@@ -84,13 +84,22 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
     absent = tuple(node for node in group.replicas if node not in living)
     with_log = [member for member in group.members if member.status in ABLE and member.node in living]
     if absent and 2 * len(with_log) <= len(group.replicas):
+        refused = [node.name for node in status.nodes if node.name in absent and node.state == "refused"]
+        if refused:  # they are running, for example with another release
+            return Outage(
+                f"{status.answered_by} cannot form a cluster with {' or '.join(refused)}",
+                "See the alert `node-refused`, and run `cs-cluster status` on the others, which may be "
+                "serving",
+                needed_nodes=absent,
+                headline="The game is down on this machine",
+            )
         one_suffices = 2 * (len(with_log) + 1) > len(group.replicas)
         conjunction = " or " if one_suffices else " and "
         nodes = conjunction.join(absent)
         return Outage(
             f"group {group.id} has no majority without {nodes}",
-            f"{_start(nodes)}. If a disk is lost, start an empty machine with its node name, and run "
-            "`cs-cluster recover --all`",
+            f"{_start(nodes)}. If the disk of {' or '.join(absent)} is lost, start an empty machine with "
+            "that node name, and run `cs-cluster recover --all`",
             needed_nodes=absent,
         )
     if group.needs_recovery:

@@ -93,4 +93,6 @@ def upgrade_steps(seen: Observation) -> Iterator[Step]:
         yield Step(OperationRecord("upgrade", "cluster", 1, 2, text))
     elif versions and cluster.placement is not None and min(row.level for row in records) > cluster.level:
         text = f"all nodes run version {next(iter(versions))}. Run `cs-cluster upgrade --finish`"
+        if refused := [name for name, state in cluster.states.items() if state == "refused"]:
+            text = f"the upgrade waits for {listed(refused)}; see the alert `node-refused`"
         yield Step(OperationRecord("upgrade", "cluster", 2, 2, text))

@@ -19,7 +19,7 @@ from connserver.admin.status import refuse_lost_groups
 from connserver.cluster.admin_api.plugins import ListGroupPlugins
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.admin_api.topology import GetActiveSettings
-from connserver.cluster.feature_levels import KNOWN, stored_feature_level
+from connserver.cluster.feature_levels import KNOWN, OLDEST, stored_feature_level
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import stored_settings
 from connserver.config.differences import listed
@@ -91,8 +91,11 @@ def running_legacy_notes(admin: Admin) -> list[str] | None:
 def unfinished_upgrade(config: ClusterConfig) -> str:
     """Return a warning if this host's nodes have the feature level of an earlier release; else ""."""
     folder = config.local.state_dir / config.cluster.name
-    if (stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN) >= KNOWN:
+    level = stored_feature_level(folder / node.name for node in config.host_nodes) or KNOWN
+    if level >= KNOWN:
         return ""
+    if level < OLDEST:  # the upgrade has not begun, and cannot be rolled back
+        return "once all machines run this version, `cs-cluster upgrade --finish` enables its new features"
     return (
         "the upgrade to this version is not finished, so its new features and protections are off; once all "
         "machines run it and you no longer need to roll back, run `cs-cluster upgrade --finish`"

@@ -38,6 +38,7 @@ def test_a_game_that_is_served_without_its_database_is_not_down():
         (without("n1", loaded=["n2"]), "is starting", "Wait", ()),
         (without("n2", "n3"), "no majority", "Start n2 or n3", ("n2", "n3")),
         (without("n2", "n3", node_state="unreachable"), "cannot reach", "may be serving", ("n2", "n3")),
+        (without("n2", "n3", node_state="refused"), "cannot form", "node-refused", ("n2", "n3")),
         (without(needs_recovery=True), "lost its logs", "recover --all", ()),
         (without("n3", holder=""), "from PostgreSQL", "Make its database available", ("n3",)),
         (without(state="unavailable", checkpoints=["n2"]), "no worker", "logs", ()),
