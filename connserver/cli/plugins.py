@@ -405,25 +405,31 @@ def _approve(risks: Risks, *, yes: bool = False, allow_harm: bool = False) -> No
     """Print the risks of a change, and ask at most one question. With --yes, never ask."""
     from connserver.admin.plugins.consent import Risks
 
-    flags = risks.missing_flags(yes=yes, allow_harm=allow_harm)
-    has_doubts = bool(risks.doubts) and not (yes or allow_harm or risks.harms) and deletions.is_attended()
-    is_open = {
+    # Some risks need consent, by a flag or an answer. The others are only asked about if someone is there.
+    missing_flags = risks.missing_flags(yes=yes, allow_harm=allow_harm)
+    has_any_flag = yes or allow_harm
+    shows_doubts = bool(risks.doubts) and not has_any_flag and not risks.harms and deletions.is_attended()
+    is_unconfirmed = {
         "delete this data": risks.deletes and not yes,
         "harm this data": risks.harms and not allow_harm,
-        "lose these values": risks.resets and not (yes or allow_harm),
-        "hide or change these values": has_doubts,
+        "lose these values": risks.resets and not has_any_flag,
+        "hide or change these values": shows_doubts,
         "break these clients": risks.client_breaks and not yes and deletions.is_attended(),
     }
-    effects = " and ".join(effect for effect in is_open if is_open[effect])
+    effects = " and ".join(effect for effect in is_unconfirmed if is_unconfirmed[effect])
+
     shown = risks if effects else Risks(risks.deletes, risks.resets)  # the report has the rest
     for line in (*shown.describe_losses(), *shown.client_breaks):
         echo(line, err=True)
-    if has_doubts:
+    if shows_doubts:
         echo("\n".join(risks.doubts), err=True)
+
     question = f"Change the plugin and {effects}?"
-    if flags and (yes or not confirmation.at_terminal()):
-        raise ClusterError(f"{question} Confirm with {' '.join(flags)}")
-    if flags or (effects and deletions.is_attended()):
+    if missing_flags:
+        if yes or not confirmation.at_terminal():
+            raise ClusterError(f"{question} Confirm with {' '.join(missing_flags)}")
+        confirmation.ask_or_abort(question)
+    elif effects and deletions.is_attended():
         confirmation.ask_or_abort(question)
 
 

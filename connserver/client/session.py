@@ -238,6 +238,7 @@ class Session:
     def _joined(self, call: Call, reply: Message, now: float) -> None:
         """Handle a successful join reply. The join completes once the room's initial state has arrived."""
         name = text(reply, "room", call.room)
+        # `call.room` is what was asked for, which can be a kind. `name` is the room that the server chose.
         leaves = [
             pending
             for pending in self.calls
@@ -250,14 +251,17 @@ class Session:
         if leaves and not room._end_reason:  # the kind was left before matchmaking chose this room
             room._end("left")
             leaves[-1].found = room
-        if call.found is not None and call.found is not room and call.reply is not None:
+        was_answered_before = call.reply is not None
+        if was_answered_before and call.found is not None and call.found is not room:
             call.found._join_request = None  # the user was removed from the room of an earlier reply
         call.found = room
         call.reply = reply
         room._join_request = call.message
         if "claim" in reply:
             room._join_request = {**call.message, "claim": reply["claim"]}
-        if "key" in reply and call.sends > 1 and not (room._is_member or room._end_reason):
+        was_resent = call.sends > 1
+        is_membership_unknown = not room._is_member and not room._end_reason
+        if "key" in reply and was_resent and is_membership_unknown:
             # This may be a cached reply from an earlier connection, and a plugin may have removed the user
             # since. Join again if the state does not arrive.
             self.calls.postpone(call, now + CLIENT_LOGIN_TIMEOUT_S)

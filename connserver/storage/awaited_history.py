@@ -1,8 +1,13 @@
 """Records that a refilled database awaits the history of its predecessor; see `history_handover`.
 
-The database waits for as long as the table `connserver_seams` exists. Each group's first write adds its
-*seam*: the op after which this database has all its changes. Readers ignore those before
-`history_groups.since` until the earlier ones have arrived.
+The *holder* is the node whose embedded database has the archive. When another node takes over, the workers
+*refill* its database with the current objects, but the earlier history is still with the former holder.
+
+The new database waits for as long as the table `connserver_seams` exists. Each group's first write adds its
+*seam*: the op after which this database has all its changes.
+
+A group's *start*, `history_groups.since`, is the time from which its history is complete. Readers ignore
+earlier rows. The handover moves the start back.
 
 Invariant: no erasure purges the history during the wait, because the handover would bring the user back.
 """
@@ -21,6 +26,7 @@ CREATE TABLE connserver_seams (
     group_id integer PRIMARY KEY, era bigint NOT NULL, op bigint NOT NULL, since float8 NOT NULL, room float8
 )
 """
+"""Each row is a `Seam`. `room` is the free space in bytes from `offer_room`, or NULL before an offer."""
 DROP: Final = "DROP TABLE IF EXISTS connserver_seams"
 RECORD: Final = """
 INSERT INTO connserver_seams
@@ -32,11 +38,17 @@ SELECT group_id, era, archived_op, first_partition, last_partition,
     extract(epoch FROM CASE WHEN op = archived_op THEN since ELSE updated_at END)::float8
 FROM partition_groups LEFT JOIN history_groups USING (group_id)
 """
+"""The columns of `GroupHistory`. The stored start is valid only if the history's `op` has kept up with
+`archived_op`. Otherwise an archiver has written without history, so nothing before its last write counts."""
 DELETE_UNREADABLE: Final = "DELETE FROM history WHERE oid BETWEEN %s AND %s AND at < to_timestamp(%s)"
 
 
 class Seam(NamedTuple):
-    """`since` is the group's start after its first write. A later start means that it has lost rows."""
+    """The database has all changes of this group after `op`.
+
+    `since` is a copy of the group's start just after its first write, as a Unix time. If the start has moved
+    by the time of the handover, rows were lost in between, and the handover leaves the start as it is.
+    """
 
     group: int
     era: int
@@ -45,7 +57,7 @@ class Seam(NamedTuple):
 
 
 class GroupHistory(NamedTuple):
-    """A database has all changes of this group from the Unix time `since` up to `op`."""
+    """A database has all changes of this group from its current start, the Unix time `since`, up to `op`."""
 
     group: int
     era: int
@@ -53,6 +65,11 @@ class GroupHistory(NamedTuple):
     first_partition: int
     last_partition: int
     since: float
+
+    @property
+    def awaits_first_write(self) -> bool:
+        """Whether `op` still has its initial value: 0, or the base of a group that a split has created."""
+        return self.op in (0, split_base_op(self.group))
 
     @property
     def id_ranges(self) -> tuple[tuple[int, int], ...]:
@@ -111,16 +128,16 @@ def read_seams(connection: BoundedConnection) -> dict[int, Seam]:
     return {row[0]: Seam(*row) for row in rows}
 
 
-def offer_room(connection: BoundedConnection, size: float) -> None:
-    """Say how many bytes the earlier history may have, which only the holder can know."""
-    connection.execute("UPDATE connserver_seams SET room = %s", (size,))
+def offer_room(connection: BoundedConnection, max_bytes: float) -> None:
+    """Tell the former holder how much history fits. Only the current holder can measure its own disk."""
+    connection.execute("UPDATE connserver_seams SET room = %s", (max_bytes,))
 
 
 def offered_room(connection: BoundedConnection) -> float | None:
     """Return the bytes of `offer_room`, or None until the database is filled and measured."""
-    if any(group.op in (0, split_base_op(group.group)) for group in read_groups(connection)):
+    if any(group.awaits_first_write for group in read_groups(connection)):
         return None
     sizes = [size for (size,) in connection.execute("SELECT room FROM connserver_seams")]
-    if None in sizes:
+    if None in sizes:  # a group has added its seam since the last offer
         return None
     return float(min(sizes, default=0))

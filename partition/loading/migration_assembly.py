@@ -93,8 +93,9 @@ def _record_of(migration: TypeMigration) -> Record:
 
 def _check_record(migration: TypeMigration, forms: FormerForms) -> None:
     record = _record_of(migration)
-    current = {old: route[-1].new for old, route in forms.routes(record).items()}
-    _check_names(migration, {member.name: member.name for member in record.members}, current)
+    declared = {member.name: member.name for member in record.members}
+    former = {old: route[-1].new for old, route in forms.routes(record).items()}
+    _check_names(migration, declared, former)
 
 
 def _check_enum(migration: TypeMigration, forms: FormerForms) -> None:
@@ -106,10 +107,14 @@ def _check_enum(migration: TypeMigration, forms: FormerForms) -> None:
 
 
 def _check_names(migration: TypeMigration, declared: dict[str, str], former: dict[str, str]) -> None:
-    """Check that new names exist and old ones do not. Both maps lead to the current names of members."""
-    current = former | declared
+    """Check that new names exist and old ones do not.
+
+    The keys of `declared` are the names that the type has now, and an enum's stored values. The keys of
+    `former` are those that migrations have replaced. Each value is a member's current name, or "" if dropped.
+    """
+    current_name_of = former | declared  # a later migration may have renamed this one's new name again
     for new in (*migration.renamed.values(), *migration.converted):
-        if new not in current:
+        if new not in current_name_of:
             migration.source.refuse(
                 f"migrate: {migration.name} has no {new!r}; check the spelling, and in `renamed`, write the "
                 "old name first"
@@ -118,7 +123,7 @@ def _check_names(migration: TypeMigration, declared: dict[str, str], former: dic
         if old not in declared:
             continue
         # An enum's member may keep its old name as an alias, or as its value: COIN = "GOLD".
-        successor = current.get(migration.renamed.get(old, ""))
+        successor = current_name_of.get(migration.renamed.get(old, ""))
         if declared[old] != successor:
             what = "name" if old == declared[old] else "value"
             migration.source.refuse(

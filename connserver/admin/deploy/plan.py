@@ -82,9 +82,10 @@ class Plan:
     @property
     def edited(self) -> list[str]:
         """`changed`, without a cluster.toml that differs only by what the cluster has written into it."""
-        if self.changes_settings or self.digests[SETTINGS] not in self.server.record.settings:
-            return self.changed
-        return [name for name in self.changed if name != SETTINGS]
+        was_deployed = self.digests[SETTINGS] in self.server.record.settings  # this file, byte for byte
+        if was_deployed and not self.changes_settings:
+            return [name for name in self.changed if name != SETTINGS]
+        return self.changed
 
     @property
     def differing_secrets(self) -> list[str]:
@@ -119,7 +120,7 @@ class Plan:
 
     @property
     def drops_nodes(self) -> bool:
-        """See `Manifest`."""
+        """Whether cluster.toml names the machines of a former cluster, which one local node replaces."""
         return not (is_one_machine(self.config.nodes) or self.server.cluster.is_networked)
 
     @property
@@ -195,6 +196,8 @@ def _refuse_conflicts(release: Release, server: Survey, backup: BackupSource | N
 
     config = release.config
     has_hosts = not is_one_machine(config.nodes)
+    # Hosts in [[nodes]] are accepted only where they are ignored: a cluster on several machines keeps its own
+    # nodes, and a restore, now or earlier, replaces them with one local node.
     if has_hosts and not (server.cluster.is_networked or backup or _has_dropped_nodes(release, server)):
         raise ClusterError(
             f"{config.file.name} has nodes on several machines, but `deploy` assigns those itself; remove "
@@ -214,14 +217,20 @@ def _refuse_conflicts(release: Release, server: Survey, backup: BackupSource | N
 
 
 def _refuse_edited_settings(release: Release, server: Survey) -> None:
-    """On several machines, the changes that come with growing the cluster are no edits."""
-    known = {None, release.digests[SETTINGS], settings_digest(release.settings), *server.record.settings}
-    has_only_grown = server.cluster.is_networked and settings_digest(server.settings) in known
-    if server.files.get(SETTINGS) not in known and not has_only_grown:
-        raise ClusterError(
-            f"{HOME_PREFIX}{release.config.cluster.name}/{GAME}/{SETTINGS} was edited on the server, and "
-            "this would undo that. Make the same edits here if you need them, and deploy with --force"
-        )
+    """Raise ClusterError if the deployment would overwrite manual edits of the server's cluster.toml."""
+    file_digest = server.files.get(SETTINGS)
+    if file_digest is None:
+        return
+    # This release and earlier ones each have digests of the whole file, and of the developer's part.
+    known = {release.digests[SETTINGS], settings_digest(release.settings), *server.record.settings}
+    if file_digest in known:
+        return
+    if server.cluster.is_networked and settings_digest(server.settings) in known:
+        return  # only the part that the cluster writes as it grows has changed
+    raise ClusterError(
+        f"{HOME_PREFIX}{release.config.cluster.name}/{GAME}/{SETTINGS} was edited on the server, and "
+        "this would undo that. Make the same edits here if you need them, and deploy with --force"
+    )
 
 
 def _refuse_taken_ports(config: ClusterConfig, server: Survey) -> None:

@@ -236,12 +236,16 @@ def follow_change(
 def _observe_restarts(
     admin: Admin, change: SettingsChange, before: Snapshot, number: int, say: Callable[[str], None]
 ) -> Iterator[Waiting]:
+    """Poll the cluster and yield what it waits for, until each node has restarted with the settings `number`.
+
+    A node enters `restarted_at` when its restart is first seen, and leaves `remaining` when it is done.
+    """
     proposed = number, digest_of(change.text)
     # The cluster drops a drained node by itself, which continues this change rather than superseding it.
-    drained = {without_node_in(change.text, node) for node in removing_in(change.text)}
+    texts_after_drain = {without_node_in(change.text, node) for node in removing_in(change.text)}
     remaining = list(change.nodes)
     restarted_at = dict[str, float]()
-    at_restart: dict[str, Status] = {}
+    status_at_restart: dict[str, Status] = {}
     while remaining:
         if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
             raise ClusterError(
@@ -251,22 +255,23 @@ def _observe_restarts(
         snapshot = _try_snapshot(admin)
         now = admin.clock.monotonic()
         waiting_for = NO_ANSWER
-        if snapshot is not None and snapshot.settings.number > number and snapshot.settings.text in drained:
-            proposed = snapshot.settings.number, snapshot.settings.digest
-            remaining = [node for node in remaining if node in nodes_in(snapshot.settings.text)]
+        active = snapshot.settings if snapshot is not None else None
+        if active is not None and active.number > number and active.text in texts_after_drain:
+            proposed = active.number, active.digest
+            remaining = [node for node in remaining if node in nodes_in(active.text)]
         if snapshot is not None and not _is_behind(snapshot.settings, proposed):
             waiting_for = ""
             for node in [*remaining]:
                 if node not in restarted_at and has_restarted(before.status, snapshot.status, node):
                     restarted_at[node] = now
-                    at_restart[node] = snapshot.status
+                    status_at_restart[node] = snapshot.status
                     say(f"{node}: restarting")
                 if node not in restarted_at:
                     reason = _why_waiting(snapshot.settings, node)
-                elif not (reason := _why_not_done(snapshot, node, at_restart[node])):
+                elif not (reason := _why_not_done(snapshot, node, status_at_restart[node])):
                     remaining.remove(node)
                     say(f"{node}: restarted with the new settings, after {now - restarted_at[node]:.1f} s")
-                waiting_for = waiting_for or reason
+                waiting_for = waiting_for or reason  # only the first reason is shown
         waiting = _waiting(snapshot, waiting_for, remaining, restarted_at.keys() & remaining)
         yield waiting._replace(progress=(len(restarted_at), len(remaining)))
 

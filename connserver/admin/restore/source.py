@@ -34,12 +34,18 @@ from connserver.util.files import replacing
 if TYPE_CHECKING:
     from connserver.storage.backup_file import BackupFile
 
+OWN_BACKUPS: Final = ""
+"""The source that `open_repository` takes for this machine's backup directory."""
+
 CLOSE_ENOUGH_S: Final = 60
 """A moment that is at most this much earlier than the requested one needs no search for a better one."""
 
 
 class Selection(Struct, frozen=True):
-    """The values of --from, --at, --before and --cluster-id."""
+    """The values of --from, --at, --before and --cluster-id, each "" if omitted.
+
+    Without a `source`, the cluster's own backups are meant; see `fetch_own`.
+    """
 
     source: str = ""
     at: str = ""
@@ -55,7 +61,7 @@ class Selection(Struct, frozen=True):
 
     @property
     def is_local(self) -> bool:
-        """Whether the source is a file or directory on this computer."""
+        """Whether --from names a file or directory on this computer. False if it was omitted."""
         return os.path.lexists(self.source)
 
     def single_file(self) -> Path | None:
@@ -137,7 +143,7 @@ def fetch_own(
 
     `needs_ledger` is false if the present data can supply the later ledger.
     """
-    sources = [""]
+    sources = [OWN_BACKUPS]
     if config.backup.copy_to and not is_copy(config):
         sources.append(config.backup.copy_to)
     candidates: list[tuple[float, Repository, Catalog]] = []
@@ -154,7 +160,8 @@ def fetch_own(
             except ConnServerError as error:
                 problem = str(error)
                 if problem not in problems:
-                    problems.append(problem if source in problem else f"{source}: {problem}")
+                    needs_prefix = source != OWN_BACKUPS and source not in problem
+                    problems.append(f"{source}: {problem}" if needs_prefix else problem)
                 continue
             candidates.append((gap_s, repository, catalog))
             if gap_s <= CLOSE_ENOUGH_S:
@@ -207,7 +214,7 @@ def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress
         return []
     images = []
     locations = Locations(config)
-    repository = open_repository("", config)
+    repository = open_repository(OWN_BACKUPS, config)
     try:
         with acting_as(locations.owner):
             catalog = Catalog.of(list_directory(locations.backup_dir), config.cluster.name)
@@ -225,6 +232,7 @@ def _ledger_of_own_backups(config: ClusterConfig, file: Path, progress: Progress
 
 
 def _target(catalog: Catalog, selection: Selection) -> float | None:
+    """Return the Unix time that is selected, or None for the newest moment."""
     if selection.cluster_id and selection.cluster_id[:ID_CHARS] not in catalog.cluster_ids:
         raise ClusterError(
             f"{catalog.location} has no game data with the ID {selection.cluster_id}; see `cs-cluster backup "

@@ -83,6 +83,21 @@ class Key(NamedTuple):
     kept_s: int
     content: int = 0
 
+    @property
+    def is_in_ledger(self) -> bool:
+        """Whether the answer is an entry of the ledger."""
+        return self.kept_s == IN_LEDGER_S
+
+    @property
+    def is_from_route(self) -> bool:
+        """Whether the route's `key` function has chosen the key."""
+        return self.kept_s >= PLUGIN_KEY_RETENTION_S
+
+    @property
+    def is_from_gateway(self) -> bool:
+        """Whether neither the route nor the client has supplied a key."""
+        return self.kept_s <= UNKEYED_RETENTION_S
+
 
 class Target(NamedTuple):
     """Where a request is answered. `me` and `name` identify the object; `me` is None if there is none."""
@@ -139,7 +154,7 @@ class HttpRequests:
         with self._people.request_from(http_call.address):
             try:
                 caller, claims = self._authenticate(http_call, route, target)
-                if key.kept_s == IN_LEDGER_S:
+                if key.is_in_ledger:
                     caller = caller_of_entry(slot)
                 if self._answers.conflicts(slot, key.content):
                     raise ClientError("conflict", OTHER_CONTENT)
@@ -151,7 +166,7 @@ class HttpRequests:
                 if caller.user:
                     method = route.run if route else self._core.plugins.methods[http_call.call]
                     self._gate.check_http(method, caller, http_call.address, claims)
-                is_payment = not caller.user and key.kept_s >= PLUGIN_KEY_RETENTION_S
+                is_payment = not caller.user and key.is_from_route
                 if not is_payment:
                     self._budgets.admit(request, caller, http_call.address, self._core.turn.now)
                 request = self._open_user(request, caller)
@@ -239,8 +254,9 @@ class HttpRequests:
             me: int = named_id(USER, name)
         elif route.run.signature.me is None:
             # Without an object, any group can answer, but all retries with one key must reach the same one.
-            has_key = key.kept_s > UNKEYED_RETENTION_S
-            partition = partition_of(named_id(HTTP, key.text)) if has_key else core.first_partition
+            partition = (
+                core.first_partition if key.is_from_gateway else partition_of(named_id(HTTP, key.text))
+            )
             return key, Target(partition, None, "")
         else:
             name = str(selection["name"])

@@ -170,51 +170,62 @@ class InputRuns:
     def _run_steps(self, room: Room, queue: InputQueue, tick: Step | None) -> bool:
         """Run a queue in as few transactions as possible, and return whether `tick` has run.
 
-        Each attempt covers the steps from the index `first` to before `end`, and may stop earlier. Steps
-        before the index `alone_until` get a transaction each.
+        Each pass of the loop is one transaction, a `Batch`. A handler can run again after a rollback, but it
+        commits at most once, because `first` moves past every step whose outcome is applied.
+
+        The loop ends because a rollback makes the next batch shorter, and a batch of one step always moves
+        `first`. Filtering resets `end`, but after a rollback it also drops at least one step.
         """
         dispatcher = self._dispatcher
         steps = queue.steps
-        departures = queue.departures
         if tick is not None:
             steps.append(tick)
-        first, end, alone_until = 0, len(steps), 0
+        first = 0  # steps[:first] have committed, or failed for good
+        end = len(steps)  # lower only while the steps before a failed one run again
+        alone_until = 0  # steps[first:alone_until] get a transaction each
+        known_departures = queue.departures
         budgets = self.budgets
         began = dispatcher.clock()
         until, expensive_s = (inf, inf) if budgets is None else (began + MAX_RUN_S, EXPENSIVE_S)
-        must_filter = budgets is not None and began < budgets.behind_until
+        may_be_over_budget = budgets is not None and began < budgets.behind_until
         while True:
-            if must_filter or departures != room.departures:
+            if may_be_over_budget or known_departures != room.departures:
+                known_departures = room.departures
                 steps = self._still_to_run(room, steps[first:], tick, until)
-                departures = room.departures
+                # The indexes now refer to the new list. If `alone_until` is too high, that only costs time.
                 alone_until = max(alone_until - first, 0)
                 first, end = 0, len(steps)
             if first == len(steps) or steps[first] is tick:
-                return False
+                return False  # no input is left to share a transaction with the tick
+
             batch_end = first + 1 if first < alone_until else end
             batch = Batch(steps, first, batch_end, until, expensive_s, first)
-            step = steps[first]
+            first_step = steps[first]
             outcome = self._outcomes.executor.execute_now(
-                Invocation(policies.ROOM_INPUT, step.method, room.object, step.caller, batch=batch)
+                Invocation(
+                    policies.ROOM_INPUT, first_step.method, room.object, first_step.caller, batch=batch
+                )
             )
-            last = batch.last
-            step = steps[batch.last]
+            last = batch.last  # a batch can stop early even if nothing fails
+            last_step = steps[last]
+
             if not batch.rolled_back or last == first:
-                self._outcomes.apply(outcome, step.caller)
-                if step is tick:
+                # The outcome is final: the batch has committed, or its only step has failed.
+                self._outcomes.apply(outcome, last_step.caller)
+                if last_step is tick:
                     return True
                 self._router.deliver_local()  # if the input has closed the room, the tick must not follow
                 first, end = last + 1, len(steps)
             elif batch.raised:
-                # Rerun the earlier steps in a transaction of their own. The next one starts at the failed
-                # step.
+                # The rollback has also undone the steps before `last_step`, so they run again without it.
+                # It then begins a batch, where another failure is final.
                 end = last
                 if batch.is_reported:
-                    del steps[last]
+                    del steps[last]  # an input that has timed out gets no second attempt
             else:
-                alone_until = last + 1  # no step has raised, so it is unknown which one is at fault
+                alone_until = last + 1  # the changes were invalid, and any of these steps may be at fault
             if budgets is not None:
-                must_filter = self._charge(budgets, step, batch.last_s, began)
+                may_be_over_budget = self._charge(budgets, last_step, batch.last_s, began)
 
     def _charge(self, budgets: InputBudgets, step: Step, seconds: float, began: float) -> bool:
         """Count the last step of a transaction, and return whether further inputs may have to be dropped."""

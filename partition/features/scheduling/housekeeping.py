@@ -50,21 +50,21 @@ class Expiry:
         self._terminator = terminator
         self._router = router
         self._turn = turn
-        self._at = 0.0
+        self._finished_at = 0.0
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """End idle rooms and expired sessions. If some remain, the next tick continues."""
-        if self._turn.now - self._at < EXPIRY_S:
+        if self._turn.now - self._finished_at < EXPIRY_S:
             return
         rooms_are_done = self._members.delete_unused(guard)
         sessions_are_done = self._terminator.expire(guard, self._router, has_time_left)
         if rooms_are_done and sessions_are_done:
-            self._at = self._turn.now
+            self._finished_at = self._turn.now
 
     def next_due(self) -> float:
         """Return when something may next expire, or infinity."""
         due = min(self._members.next_unused(), self._terminator.next_expiry())
-        return max(due, self._at + EXPIRY_S)
+        return max(due, self._finished_at + EXPIRY_S)
 
 
 class DelayedWrites:
@@ -75,8 +75,13 @@ class DelayedWrites:
         self._rooms = rooms
         self._transients = transients
         self._turn = sessions.turn
-        self._started_at = self._due = 0.0
-        self._is_writing = self._has_views_left = False
+        self._started_at = 0.0
+        """When the current or latest pass began."""
+        self._due = 0.0
+        """When the next pass should begin."""
+        self._is_writing = False
+        """Whether the next tick continues a pass."""
+        self._has_views_left = False
         self._partitions: deque[int] = deque()
         """The partitions that this pass has yet to save."""
 
@@ -87,24 +92,37 @@ class DelayedWrites:
             early_s = SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S
             if turn.now < self._due - early_s:
                 return
-            self._started_at = turn.now
-            self._has_views_left = True
-            self._transients.report_resets()
-            self._partitions.extend(self._transients.unsaved)
+            self._start_pass()
         if self._has_views_left:
-            unused = self._sessions.write_views(OBJECTS_PER_TICK)
-            unused = self._rooms.write_views(unused)
-            self._has_views_left = not unused
-        saved = 0
-        turn.is_due = True
-        while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time_left()):
-            saved += self._transients.save(self._partitions.popleft(), retry=True)
-        self._is_writing = self._has_views_left or bool(self._partitions)
+            self._write_some_views()
+        turn.is_due = True  # these writes have already been delayed, so their commit must not be
+        self._save_some_transients(has_time_left)
+
+        # The next pass will take about as long as this one, and must end within WRITE_INTERVAL_S.
         duration = turn.now - self._started_at
         self._due = self._started_at + max(WRITE_INTERVAL_S - duration, MIN_INTERVAL_S)
-        if self._has_views_left and not self._partitions and turn.now >= self._due:
-            # Views that change faster than they are written must not hold up the transient fields.
-            self._is_writing = False
+        # Views that change faster than they are written must not hold up the next pass of transient fields.
+        continues_views = self._has_views_left and turn.now < self._due
+        self._is_writing = bool(self._partitions) or continues_views
+
+    def _start_pass(self) -> None:
+        self._started_at = self._turn.now
+        self._has_views_left = True
+        self._transients.report_resets()
+        self._partitions.extend(self._transients.unsaved)
+
+    def _write_some_views(self) -> None:
+        """Write the views of sessions and then of rooms, which share one tick's quota."""
+        quota_left = self._sessions.write_views(OBJECTS_PER_TICK)
+        quota_left = self._rooms.write_views(quota_left)
+        self._has_views_left = quota_left == 0
+
+    def _save_some_transients(self, has_time_left: Callable[[], bool]) -> None:
+        saved = 0
+        while self._partitions and self._turn.size < TURN_BYTES:
+            if saved >= OBJECTS_PER_TICK and not has_time_left():
+                return
+            saved += self._transients.save(self._partitions.popleft(), retry=True)
 
     def write_all(self) -> None:
         """Write everything now, before the group is handed over."""

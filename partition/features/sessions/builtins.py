@@ -194,37 +194,53 @@ def room_join(
         room = resolve_watch_room(room, services.core.plugins.watch_aliases)
         if services.core.dispatcher.level < FeatureLevel.RESTORES:
             raise not_allowed()  # release 0.7.0 would open a plain room
-    world = services.core.plugins.worlds.get(room)
+    # A plain room has no declared kind. Any other passes unknown fields to its `on_join`.
     is_plain = services.core.plugins.room_kind(room) is PLAIN
+    world = services.core.plugins.worlds.get(room)
     if world is None:
-        if is_plain and "chunks" in fields:  # libraries send this only to join a world
-            worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
-            raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
-        may_enter = _is_open(services, room) or room in session.rooms
-        if not may_enter:
-            why = UNDECLARED if is_plain else ""
-            raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
-    if is_plain:  # any other room passes further fields to its `on_join`
-        world_fields = ("claim", "chunks", "floors") if world is not None else ()
-        _refuse_unknown(fields, *world_fields)
+        _check_room_join(services, session, room, fields, is_plain=is_plain)
+    elif is_plain:
+        _refuse_unknown(fields, "claim", "chunks", "floors")
     history = _integer(fields, "history", 0, ROOM_HISTORY)
+    _check_room_limits(services, session, room)
+
+    if world is None:
+        arguments = {
+            name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")
+        }
+        services.sessions.memberships.join(session, room, request, arguments, history=history)
+    else:
+        # A world has no history, but every library asks for all of it when it rejoins its rooms.
+        is_rejoin = "claim" in fields or history == ROOM_HISTORY
+        rejoin_claim = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
+        chunks = _flag(fields, "chunks")  # None, if omitted, is refused differently from False
+        floors = bool(_flag(fields, "floors"))
+        services.players.join(session, world, request, rejoin_claim, chunks, floors)
+    return None
+
+
+def _check_room_join(
+    services: BuiltinServices, session: Session, room: str, fields: Message, *, is_plain: bool
+) -> None:
+    """Raise ClientError unless a client may join this room, which is not a world, with these fields."""
+    if is_plain and "chunks" in fields:  # libraries send this only to join a world
+        worlds = ", ".join(sorted(services.core.plugins.worlds)) or "none"
+        raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
+    may_enter = _is_open(services, room) or room in session.rooms
+    if not may_enter:
+        why = UNDECLARED if is_plain else ""
+        raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
+    if is_plain:
+        _refuse_unknown(fields)
+
+
+def _check_room_limits(services: BuiltinServices, session: Session, room: str) -> None:
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")
     if _has_too_many_rooms(services, session, room):
         raise ClientError(
             "conflict", f"this user's sessions are in {ROOMS_PER_SESSION} rooms: leave one first"
         )
-    if world is not None:
-        # A world has no history, but every library asks for all of it when it rejoins its rooms.
-        is_rejoin = "claim" in fields or history == ROOM_HISTORY
-        rejoin = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
-        chunks = _flag(fields, "chunks")
-        floors = bool(_flag(fields, "floors"))
-        services.players.join(session, world, request, rejoin, chunks, floors)
-        return None
-    own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
-    services.sessions.memberships.join(session, room, request, own, history=history)
-    return None
 
 
 def _has_too_many_rooms(services: BuiltinServices, session: Session, room: str) -> bool:

@@ -51,13 +51,15 @@ class Remainder(Struct, frozen=True, array_like=True):
             return restored
         # The code was edited, so the values must still lead back to the present ones. If the unit has changed
         # from thousandths to cents, they do not: 500 is no longer 0 gold.
-        back = down(restored)
-        if back is None:
+        back_with_remainder = down(restored)
+        if back_with_remainder is None:
             return after
-        usual = down(after) or {}
-        if all(value in (before.get(name), usual.get(name)) for name, value in back.items()):
-            return restored
-        return after
+        back_without_remainder = down(after) or {}
+        for name, value in back_with_remainder.items():
+            # A difference that the round trip causes anyway is not the remainder's fault.
+            if value not in (before.get(name), back_without_remainder.get(name)):
+                return after
+        return restored
 
     def _is_unchanged(self, before: Fields, after: Fields) -> bool:
         if self.inputs is None:
@@ -74,23 +76,23 @@ def without_derived(older: Fields, declared: Container[str], up: Trial) -> Field
     if len(visible) == len(older):
         return older
     computed = up(visible) or {}
-    derived = {
-        name for name in older.keys() & computed.keys() - visible.keys() if computed[name] == older[name]
-    }
+    invisible = older.keys() - visible.keys()
+    derived = {name for name in invisible if name in computed and computed[name] == older[name]}
     return {name: value for name, value in older.items() if name not in derived}
 
 
 def remainder_of(newer: Fields, older: Fields, migration: Identity, up: Trial) -> Remainder | None:
     """Return what `up` would not bring back of the `newer` fields, which have become the `older` ones."""
     again = up(older)
-    if again is None:
-        return Remainder(migration, newer, _checksum(older, older), list(older))
+    if again is None:  # any field may be lost, so all are kept
+        return Remainder(migration, newer, _checksum(older, older.keys()), inputs=list(older))
     lost = {name: value for name, value in newer.items() if name not in again or again[name] != value}
     if not lost:
         return None
-    if up(older) != again:
-        return Remainder(migration, lost, _checksum(older, older), list(older))
-    return Remainder(migration, lost, _checksum(again, lost))
+    is_unpredictable = up(older) != again  # a second run differs if, for example, it draws random numbers
+    if is_unpredictable:
+        return Remainder(migration, lost, _checksum(older, older.keys()), inputs=list(older))
+    return Remainder(migration, lost, _checksum(again, lost.keys()))
 
 
 def _checksum(fields: Fields, names: Iterable[str]) -> bytes:

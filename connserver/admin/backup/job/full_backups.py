@@ -78,14 +78,14 @@ class FullBackups:
         self._web_files_due = 0.0
         """The earliest time at which changed web files may cause another backup."""
         with suppress(OSError):  # the first run reports it
-            self._latest(directory.catalog(), time.time())
+            self._refresh_latest(directory.catalog(), time.time())
 
     def run(self, now: float) -> None:
         """Take a backup if one is due."""
         position = self._continuous.position()  # first, so that the listing has its step
         catalog = self._directory.catalog()
-        latest = self._latest_intact(catalog, now)
-        needs_base = self._needs_base(catalog.without(self.damaged), position, now)
+        latest = self._verify_latest(catalog, now)
+        needs_base = self._plan_base(catalog.without(self.damaged), position, now)
         if self.taken_at < last_scheduled_time(self._config.backup, now):
             self._take(now, latest, self._try_cut())
         elif needs_base:
@@ -94,17 +94,17 @@ class FullBackups:
                 # Names have whole seconds, and the new one must not replace the previous backup.
                 self._take(max(now, self.taken_at + 1), latest, start)
 
-    def _latest_intact(self, catalog: Catalog, now: float) -> str:
-        """Like `_latest`, but verifies the backup, and falls back to earlier ones while that fails."""
-        while True:
-            latest = self._latest(catalog, now)
+    def _verify_latest(self, catalog: Catalog, now: float) -> str:
+        """Return the name of the latest intact backup or "". Updates `verified`, `damaged` and `taken_at`."""
+        while True:  # a backup that fails joins `damaged`, so the next pass finds an earlier one
+            latest = self._refresh_latest(catalog, now)
             if not latest or latest == self.verified:
                 return latest
             if self.verify(catalog, latest):
                 self.verified = latest
 
     def verify(self, catalog: Catalog, name: str) -> bool:
-        """Return whether a full backup is intact."""
+        """Return whether a full backup is intact. If not, log that and add it to `damaged`."""
         base = next((base for base in catalog.bases if base.full == name), None)
         try:
             verify_base(self._directory.path, name, base, self._locations.storage_dir)
@@ -114,15 +114,19 @@ class FullBackups:
             return False
         return True
 
-    def _latest(self, catalog: Catalog, now: float) -> str:
+    def _refresh_latest(self, catalog: Catalog, now: float) -> str:
         """Return the name of the latest backup or "", and update `taken_at`."""
         series = self._directory.series
         name = series.latest({full.name for full in catalog.fulls} - self.damaged, now)
         self.taken_at = series.among([name]).get(name, 0.0)
         return name
 
-    def _needs_base(self, catalog: Catalog, position: Position | None, now: float) -> bool:
-        """Whether the last step cannot be restored, or only with outdated settings or web files."""
+    def _plan_base(self, catalog: Catalog, position: Position | None, now: float) -> bool:
+        """Update `has_base`, and return whether to take a new base now. Call it once per run.
+
+        A base is needed if the last step cannot be restored, or only with outdated settings or web files.
+        Asking for one because of web files starts WEB_FILES_INTERVAL_S, even if the backup then fails.
+        """
         if not self._continuous.is_enabled:
             return False
         moment = catalog.find_moment(position.ms / 1000) if position else None

@@ -1,4 +1,17 @@
-"""Logins: who may log in, with which roles, and how many sessions a user can have."""
+"""Logins: who may log in, with which roles, and how many sessions a user can have.
+
+A request that must wait raises one of these exceptions. `Group.request` passes it to `waiting_logins`, which
+later *replays* it: the whole request runs again from its bytes.
+
+    exception         waits for                             the replay
+    LoginMustWait     the login handler's background work   runs the work's `then` in place of the handler
+    GameFull          a slot under the limit on players     reuses the grant, and runs no login handler
+    RequestMustWait   an object, such as a lent one         repeats the interrupted attempt
+
+The stages before `_take_slot` can thus run several times for one login: the checks of limits, the gate, the
+plugins' admission checks and, after RequestMustWait, the login handler or its `then`. What they have
+committed is not undone. An effect that must happen once per login belongs after `authenticate`.
+"""
 
 from __future__ import annotations
 
@@ -120,10 +133,12 @@ class Logins:
         self.player_limit = player_limit
         self._by_plugin = by_plugin
         self._new_users = new_users
+        # A replay passes through code that knows nothing of it, so these two cannot be parameters.
+        # `WaitingLogins._continue` sets them for one request. Here, use `_result_for` and `_waited_for`.
         self.finished: tuple[LoginRequest, Background, Result] | None = None
-        """While a request runs again after LoginMustWait: its login, the work, and the result."""
+        """During a replay after LoginMustWait: the login, its work, and the result. Otherwise None."""
         self.waited: Waited | None = None
-        """Set while a login runs again after GameFull."""
+        """During a replay after GameFull: the login, as it was verified. Otherwise None."""
 
     def login(self, gateway: int, connection: int, sequence: int, login: LoginRequest) -> None:
         """Open a session for a user. A repeated login gets the session that the first one opened."""
@@ -139,7 +154,7 @@ class Logins:
             self._outcomes.executor.hold_if_lent(user)
             grant, error = self.authenticate(user, login.user, login, opens_session=True)
             if error is None:
-                error = self._admit(user, login.user)
+                error = self._prepare_user(user, login.user)
             if error is not None:
                 self._refuse(binding, sequence, login, error)
                 return
@@ -211,7 +226,8 @@ class Logins:
     ) -> tuple[LoginGrant, ClientError | None]:
         """Return what a login grants, and the error if a plugin or a limit on new users refuses it.
 
-        Raises LoginMustWait and GameFull, so the request must not have had an effect yet.
+        Raises LoginMustWait, RequestMustWait and, with `opens_session`, GameFull. Each causes a replay, so
+        the request must not have had an effect yet.
         """
         if self._gate.is_restoring:  # first, because a client forgets credentials that are rejected
             return LoginGrant(), restoring()
@@ -237,7 +253,7 @@ class Logins:
             error = self._gate.login_refusal(caller, login.address, grant.claims)
             if error is not None:
                 return grant, error
-        error = self._refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
+        error = self._admission_refusal(name, replace(SYSTEM_CALLER, roles=roles, build=login.build))
         if error is not None:
             return grant, error
         if opens_session:  # last, so that nobody waits in line only to be refused
@@ -262,7 +278,10 @@ class Logins:
     def _take_slot(
         self, user: int, roles: frozenset[str], login: LoginRequest, grant: LoginGrant
     ) -> ClientError | None:
-        """Apply the limit on players. Raises GameFull if the login should wait in line."""
+        """Apply the limit on players. Raises GameFull if the login should wait in line.
+
+        A login that is refused later need not return its slot: each `SlotReport` counts the actual players.
+        """
         waited = self._waited_for(login)
         is_next = waited is not None and waited.is_next
         if self.player_limit.admit(user, roles, is_next=is_next):
@@ -274,6 +293,7 @@ class Logins:
         raise GameFull(login, user, grant)
 
     def _waited_for(self, login: LoginRequest) -> Waited | None:
+        """Return how this login has left the waiting line, or None if it does not come from there."""
         if self.waited is not None and self.waited.login == login:
             return self.waited
         return None
@@ -340,7 +360,7 @@ class Logins:
             return None
         return work, result
 
-    def _refusal(self, name: str, caller: Caller) -> ClientError | None:
+    def _admission_refusal(self, name: str, caller: Caller) -> ClientError | None:
         """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
         if (error := self._erasures.refusal(name)) is not None:
             return error
@@ -351,7 +371,7 @@ class Logins:
                 return outcome.error
         return None
 
-    def _admit(self, user: int, name: str) -> ClientError | None:
+    def _prepare_user(self, user: int, name: str) -> ClientError | None:
         """Create the user's object if needed; at the limit of sessions, end a disconnected one or refuse."""
         memory = self._outcomes.dispatcher.memory
         if memory is not None and not memory.admits_sessions(len(self._sessions)):

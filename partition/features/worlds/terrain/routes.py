@@ -17,16 +17,20 @@ TOLERANCE: Final = 0.03
 """Points that are closer than this differ only by rounding."""
 
 SMALL_OBSTACLE_TILES: Final = 8
+"""Limits the search for a path around an obstacle."""
 
 
 def is_walkable(tiles: TileMap, route: Route) -> bool:
     """Whether all of a route is known to be clear."""
     point = route.origin
-    for _, corner in route.corners():
+    corners = route.corners()
+    if not corners:  # the entity stands still
+        return tiles.floor_at(point).is_free(*point)
+    for _, corner in corners:
         if not tiles.floor_at(point).is_clear(*point, *corner):
             return False
         point = corner
-    return point is not route.origin or tiles.floor_at(point).is_free(*point)
+    return True
 
 
 def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> float | None:
@@ -100,7 +104,8 @@ def is_small_obstacle(tiles: TileMap, point: Point) -> bool:
     """Whether a short path leads around the solid tile at a point, so that it has no inside and outside."""
     sides = [_nearest_in(tiles, side, point) for side in _sides_of(tile_at(tiles, point))]
     free = [side for side in sides if tiles.is_free(*side)]
-    is_thin = len(free) > 2 or free in (sides[:2], sides[2:])
+    left, right, above, below = sides
+    is_thin = (left in free and right in free) or (above in free and below in free)
     return is_thin and all(tiles.find_path(*free[0], *side, SMALL_OBSTACLE_TILES) for side in free[1:])
 
 
@@ -115,5 +120,6 @@ def _nearest_in(tiles: TileMap, tile: Tile, point: Point) -> Point:
 
 
 def _sides_of(tile: Tile) -> list[Tile]:
+    """Return the tiles to the left, to the right, above and below."""
     column, row = tile
     return [(column - 1, row), (column + 1, row), (column, row - 1), (column, row + 1)]

@@ -231,7 +231,7 @@ class Publication:
     def _extra_fields(self, player: Player) -> tuple[bytes, ...]:
         """Return the fields for tiles, and for changes of the world's state and of the tracked entities."""
         zone = self._zone
-        fields = zone.tile_stream.fields(player) if zone.tile_stream is not None else ()
+        fields = zone.tile_stream.take_fields(player) if zone.tile_stream is not None else ()
         if not player.needs_snapshot:
             if zone.state != zone.sent_state:
                 fields += (_STATE + (zone.state or map_header(0)),)

@@ -4,6 +4,13 @@ A client gets each chunk of its window whole, and all changes in the window as t
 only on the window, so players share them, and they never wait for whole chunks. A zone does not know what a
 client has from before its last full snapshot, so it sends those chunks again while the client shows the old.
 
+Tiles count against the world's `bytes_per_s` in two separate ways:
+
+* Two rate limits decide what is sent: CHANGES_PART of the budget for changes, and CHUNKS_PART for whole
+  chunks. Each is a `paid_at` time in `ClientTiles`, and is used up while that time is in the future.
+* `frames` then charges the whole frame to `Player.credit` and `Player.debt`, which limit the rows of
+  entities. Tiles that share a frame with rows or events become debt.
+
 Invariant: each chunk in a player's window is `missing`, or the client has it as of the zone's last tick.
 """
 
@@ -45,6 +52,9 @@ CHANGES_PART: Final = 0.5
 BURST_S: Final = 4.0
 """For how long these two parts accumulate."""
 
+MAX_REPAYMENT_PART: Final = 2 / 3
+"""The most of a player's credit that repays debt in a frame with tiles. The rest keeps entities moving."""
+
 MAX_SINGLE_TILES: Final = 128
 """A chunk with more changes in one tick is sent whole, which is smaller."""
 
@@ -72,8 +82,9 @@ class ClientTiles(Struct):
     missing: list[ChunkKey] = []
     """The chunks to be sent whole, in this order."""
     chunks_paid_at: float = -inf
+    """When CHUNKS_PART of the budget will have covered the whole chunks that were sent."""
     changes_paid_at: float = -inf
-    """When their parts of the budget will have covered what was sent."""
+    """When CHANGES_PART of the budget will have covered the changes that were sent."""
 
 
 class _Snapshot:
@@ -110,7 +121,7 @@ class TileStream:
     def __init__(self, terrain: Terrain, now: float, former: TileStream | None) -> None:
         self._terrain = terrain
         self._now = now
-        self._budget = terrain.world.declared.bytes_per_s
+        self._bytes_per_s = terrain.world.declared.bytes_per_s
         self._snapshots: dict[ChunkKey, _Snapshot | None] = {}
         """The chunks in the players' windows. None is one that has yet to be generated or fetched."""
         self._former: dict[ChunkKey, _Snapshot | None] = former._snapshots if former else {}
@@ -119,8 +130,12 @@ class TileStream:
         self._changes: dict[Window, tuple[int, bytes]] = {}
         """The number of patches, and their concatenation."""
 
-    def fields(self, player: Player) -> tuple[bytes, ...]:
-        """Return the packed `window` and `tiles` of a player's frame. Call it at every tick."""
+    def take_fields(self, player: Player) -> tuple[bytes, ...]:
+        """Return the packed `window` and `tiles` of a player's frame, and record them as sent.
+
+        Call it once per player at every tick, and send the result, or the client misses changes. It updates
+        `player.tiles`, and may spend `player.credit` to repay `player.debt`.
+        """
         client = player.tiles
         now = self._now
         if client is None or player.needs_snapshot:
@@ -142,15 +157,17 @@ class TileStream:
             patch_count = 0
             patches = b""
         elif patch_count:
-            client.changes_paid_at = self._charge(client.changes_paid_at, patches, CHANGES_PART)
+            client.changes_paid_at = self._paid_at_after(client.changes_paid_at, patches, CHANGES_PART)
         if client.missing:
-            chunks = self._take_missing(client, player.credit - player.debt - len(patches))
+            unused_bytes = player.credit - player.debt - len(patches)
+            chunks = self._take_missing(client, unused_bytes)
             patch_count = patch_count + len(chunks)
             patches = patches + b"".join(chunks)
         if not patch_count:
             return fields
-        if player.debt:  # tiles can add to it faster than frames repay it, so they displace some rows
-            repaid = min(player.debt, len(patches), max(player.credit, 0) * 2 // 3)
+        if player.debt:
+            # Tiles can add debt faster than `frames` repays it. Repaying more here displaces some rows.
+            repaid = min(player.debt, len(patches), int(max(player.credit, 0) * MAX_REPAYMENT_PART))
             player.credit = player.credit - repaid
             player.debt = player.debt - repaid
         return *fields, b"\xa5tiles" + array_header(patch_count) + patches
@@ -189,21 +206,26 @@ class TileStream:
             if former is not None:
                 self._patches[key] = snapshot.patches_since(former.tiles)
 
-    def _take_missing(self, client: ClientTiles, unused: int) -> list[bytes]:
+    def _take_missing(self, client: ClientTiles, unused_bytes: int) -> list[bytes]:
         """Return the whole chunks that the budget allows. The last may exceed it, or none might ever fit."""
         chunks = []
         for key in list(client.missing):
-            if unused <= 0 and client.chunks_paid_at > self._now:
+            if unused_bytes <= 0 and client.chunks_paid_at > self._now:
                 break
             if (snapshot := self._snapshots[key]) is not None:
                 client.missing.remove(key)
-                client.chunks_paid_at = self._charge(client.chunks_paid_at, snapshot.whole, CHUNKS_PART)
-                unused -= len(snapshot.whole)
+                client.chunks_paid_at = self._paid_at_after(
+                    client.chunks_paid_at, snapshot.whole, CHUNKS_PART
+                )
+                unused_bytes -= len(snapshot.whole)
                 chunks.append(snapshot.whole)
         return chunks
 
-    def _charge(self, paid_at: float, data: bytes, part: float) -> float:
-        """Return the new `paid_at` after sending `data`. Earlier debt is not carried over."""
+    def _paid_at_after(self, paid_at: float, data: bytes, part: float) -> float:
+        """Return the new `paid_at` after sending `data`, at this `part` of the budget.
+
+        A `paid_at` in the future counts as now: the data was then sent on the player's unused credit.
+        """
         now = self._now  # `min` and `max` are several times slower
         if paid_at > now:
             since = now
@@ -211,4 +233,4 @@ class TileStream:
             since = paid_at
         else:
             since = now - BURST_S
-        return since + len(data) / (part * self._budget)
+        return since + len(data) / (part * self._bytes_per_s)
