@@ -147,7 +147,8 @@ class Logins:
         session = self._sessions.at(gateway, connection)
         if session is None:
             user = named_id("user", login.user)
-            if login.other_names and self._outcomes.dispatcher.user_name(user) is None:
+            is_new = self._outcomes.dispatcher.user_name(user) is None
+            if login.other_names and is_new:
                 # The user may exist under another spelling of the name, which the gateway tries next.
                 turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
                 return
@@ -158,6 +159,8 @@ class Logins:
             if error is not None:
                 self._refuse(binding, sequence, login, error)
                 return
+            if is_new:
+                self._new_users.count(login.address, self._outcomes.now)
             session = self._open_session(user, binding, login, grant)
         send_binding(turn, session)
         self._user_states.send_own(session)
@@ -261,7 +264,7 @@ class Logins:
             if error is not None:
                 return grant, error
 
-        if is_new:
+        if is_new and not opens_session:  # `login` can still refuse, so it counts the user itself
             self._new_users.count(login.address, now)
         return grant, None
 

@@ -107,6 +107,19 @@ def test_new_users_are_limited_per_address(monkeypatch: pytest.MonkeyPatch) -> N
     world.login("cleo", address=SCHOOL)
 
 
+def test_a_user_who_cannot_be_created_does_not_count_as_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "partition.features.sessions.services.new_user_limit",
+        lambda limits, groups: new_user_limit(Limits(new_users_per_hour=1), groups),
+    )
+    world = TestWorld([plugin], partitions=1)
+    with pytest.raises(ClientError, match="invisible character"):
+        world.login("ann\u3164", address=SCHOOL)
+    world.login("ann", address=SCHOOL)
+    with pytest.raises(ClientError, match="too many new users"):
+        world.login("bob", address=SCHOOL)
+
+
 @pytest.mark.parametrize("groups", [1, 4, 64, 256])
 def test_a_classroom_can_start_at_once_with_any_number_of_groups(groups: int) -> None:
     limits = [new_user_limit(Limits(), groups) for _ in range(groups)]
