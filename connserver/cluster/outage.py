@@ -127,4 +127,4 @@ def _outage_of_group(status: Status, group: GroupStatus) -> Outage:
 
 
 def _start(nodes: str) -> str:
-    return f"Start {nodes} (`cs-cluster up`)"
+    return f"Start {nodes} (with `systemctl start` if it is a service, or else `cs-cluster up`)"

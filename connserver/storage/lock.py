@@ -126,7 +126,8 @@ def make_state_folder(path: Path) -> Path:
     if status.st_uid not in (0, system.user_id()) or (system.is_root() and status.st_uid != 0):
         raise StorageError(
             f"{path}: the state directory belongs to uid {status.st_uid}, but you start the cluster as uid "
-            f"{system.user_id()}; start it as the owner, or choose another state_dir"
+            f"{system.user_id()}; start it as the owner, or with `systemctl start` if it is a service. "
+            "For a separate cluster, choose another state_dir"
         )
     if not system.is_owned_by(path, status.st_uid):  # Windows has no uids
         raise StorageError(
