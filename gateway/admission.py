@@ -146,7 +146,7 @@ class CountedClient:
         self._counts = counts
         self._proxies = proxies
         self._sender = peer
-        """Who has sent the forwarding headers: the socket's peer, or the address in the PROXY header."""
+        """The sender of the forwarding headers: the socket's peer, or the address in the PROXY header."""
         self._peer = peer
         """The client's address, as far as it is known."""
         is_trusted_proxy = peer in proxies

@@ -130,7 +130,7 @@ class Repair(Struct):
             self.route = part_of(self.tiles, route, max(start, route.start), route.end)
 
     def _slide_again(self, time: float, is_interrupted: bool) -> None:
-        """Compute the route of a held key anew, because walls along it have appeared or disappeared."""
+        """Recompute the route of a held key, because walls along it have appeared or disappeared."""
         _, dx, dy, until = self.intent.split()
         route = self.route
         speed = min(self.route.speed, self.max_speed)

@@ -1,4 +1,4 @@
-"""Who may delete from the archive. tests/integration/test_history_budget.py uses a real database."""
+"""Which node may trim the archive. tests/integration/test_history_budget.py uses a real database."""
 
 from contextlib import nullcontext
 from unittest.mock import Mock
