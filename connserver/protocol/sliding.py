@@ -104,7 +104,11 @@ def _walk(is_free: IsFree, x: int, y: int, dx: int, dy: int, budget: int) -> tup
             room_x = exit_x - gap_x if exit_x > gap_x else 0
         if closed_y:
             room_y = exit_y - gap_y if exit_y > gap_y else 0
-        axes = (_ALONG_X if room_x else 0) + (_ALONG_Y if room_y else 0)
+        axes = 0
+        if room_x:
+            axes += _ALONG_X
+        if room_y:
+            axes += _ALONG_Y
 
         # The eight directions from -1 to 1 simply slide. A finer heading goes around steps, and stops at a
         # wall that it meets too steeply.
