@@ -104,7 +104,8 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     * `response`: the packed answer for a webhook's duplicates, unless that is empty.
     * `successor`: the key of the entry that has taken over from a `moved` one.
     * `predecessors`: the keys from which it has taken over. Groups are archived separately, so game data can
-      have this entry while those are not `moved` yet.
+      have this entry while those are not `moved` yet, or are missing.
+    * `predecessor_ids`: the ids of their entries, in the same order, because a key does not give its slot.
     * `is_unproven`: a webhook without a signature has yet to succeed, so anybody may have sent it.
     * `has_begun`: this game data may have the first steps of a webhook that has not been applied.
     """
@@ -125,6 +126,7 @@ class Entry(Record, kw_only=True, omit_defaults=True):
     is_unproven: bool = field(name="u", default=False)
     has_begun: bool = field(name="g", default=False)
     predecessors: tuple[int, ...] = field(name="p", default=())
+    predecessor_ids: tuple[int, ...] = field(name="i", default=())
 
     @property
     def linked_keys(self) -> tuple[int, ...]:

@@ -129,9 +129,13 @@ class Ledger:
     ) -> None:
         """Have a payment applied under another key, unless that has happened. Its own key stays used."""
         self.put(oid, replace(entry, state="moved", error=None, successor=slot.key))
-        predecessors = tuple(sorted({*entry.predecessors, entry.key}))
         successor = replace(
-            successor, state="pending", error=None, has_begun=False, predecessors=predecessors
+            successor,
+            state="pending",
+            error=None,
+            has_begun=False,
+            predecessors=(entry.key, *entry.predecessors),
+            predecessor_ids=(oid, *entry.predecessor_ids),
         )
         self.place(slot, successor, is_assigned=is_assigned)
 

@@ -169,6 +169,18 @@ class Merge:
         for other_oid, other in (*known, *later):
             if other.key != holder.key:
                 self._put(other_oid, replace(other, state="moved", successor=holder.key, error=None))
+        for _, entry in later:
+            self._add_lost_predecessors(entry, holder)
+
+    def _add_lost_predecessors(self, entry: Entry, holder: Entry) -> None:
+        """Keep a payment's former keys used, even if their groups have archived no entry for them.
+
+        A provider resends a webhook under its first key, which would otherwise count as a new payment.
+        """
+        for key, oid in zip(entry.predecessors, entry.predecessor_ids, strict=False):
+            if key not in self._entries:
+                lost = Entry(key=key, at=entry.at, type=entry.type, source=entry.source)
+                self._put(oid, replace(lost, state="moved", successor=holder.key))
 
     def _choose_holder(self, known: _Stored | None, later: _Stored) -> _Stored:
         """Return a payment's entry after the restore, given its most advanced one on either side."""
@@ -285,7 +297,10 @@ def _by_key(images: Iterable[Image]) -> dict[int, _Stored]:
 
 def _most_advanced(entries: list[_Stored]) -> _Stored:
     """Return the entry that stands for a payment on one side, given those under all its keys."""
-    return min(entries, key=lambda stored: _MOST_ADVANCED_FIRST.index(stored.entry.state))
+    # If all are moved, prefer one that can be applied. Those of `_add_lost_predecessors` have no details.
+    return min(
+        entries, key=lambda stored: (_MOST_ADVANCED_FIRST.index(stored.entry.state), not stored.entry.packed)
+    )
 
 
 def _payments(*ledgers: dict[int, _Stored]) -> Iterator[list[int]]:

@@ -49,6 +49,34 @@ def test_a_move_counts_although_only_the_receivers_group_has_archived_it() -> No
     }
 
 
+@pytest.mark.parametrize("receivers", [["bob"], ["nobody", "bob"]])
+def test_the_key_of_an_assigned_payment_stays_used_although_its_entry_is_lost(receivers: list[str]) -> None:
+    shop = Shop()
+    backup = shop.world.backup()
+    shop.pay("p1", "ghost")
+    for receiver in receivers:
+        shop.on_parked(AssignPayment, user=receiver)
+    for group in shop.cluster.groups:  # only bob's entry has reached the archive
+        with group.event(shop.cluster.now):
+            for oid, entry in list(entries_in(group.store)):
+                if entry.name != "bob":
+                    group.core.ledger.delete(oid)
+    for _ in range(2):
+        shop.world.restore(backup)
+        shop.world.login("ghost")
+        assert (shop.pay("p1", "ghost"), shop.orders("ghost"), shop.orders("bob")) == (204, [], ["p1"])
+        assert not shop.world.parked
+
+
+def test_an_interrupted_move_is_listed_under_an_entry_that_has_the_request() -> None:
+    later = [
+        Entry(key=1, at=1, state="moved", successor=2).image(16),
+        Entry(key=2, at=1, state="moved", successor=3, packed=b"request").image(32),
+    ]
+    changes = Merge.of([], later, []).changes(even_groups(1))
+    assert {entry.key: entry.state for _, entry in entries_in(changes)} == {1: "moved", 2: "failed"}
+
+
 def ledger_of(shop: Shop) -> list:
     return [image for group in shop.world.backup().images for image in group]
 
