@@ -12,7 +12,7 @@ from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, 
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Transaction
-from connserver.parts.purchases.unclaimed import PAGE_ENTRIES
+from connserver.parts.purchases.unclaimed import PAGE_ENTRIES, unclaimed_entry
 
 SETTLED: Final = ("already_redeemed", "receipt_taken", "too_old", "cancelled", "refunded")
 """After these refusals, nothing is owed for an entry, so it leaves its list."""
@@ -86,6 +86,17 @@ class Recovery(part.Part):
             ctx.call(source, self._unclaimed.remove, missing_ok=True, key=entry["key"])
         elif not result.ok:
             ctx.log.warning("cannot recover a purchase", id=entry["sale"]["id"], reason=result.reason)
+            if entry["state"] == "chargeback" and result.code == "unknown_product":
+                self._relist_chargeback(ctx, me, entry)
+
+    def _relist_chargeback(self, ctx: Context, me: Object, entry: dict[str, Any]) -> None:
+        """Put back a chargeback that `Unclaimed.read` has removed, and that got no record."""
+        store = entry["store"]
+        # An emptied list is deleted, and creating it takes its name, which a stored `Ref` lacks.
+        buyer = self._catalog.buyer(ctx, me, store)
+        source = self._unclaimed.list_of(ctx, f"{store} {buyer}" if buyer else entry["key"])
+        chargeback = unclaimed_entry(store, Transaction(**entry["sale"]), "chargeback")
+        ctx.call(source, self._unclaimed.add, key=entry["key"], entry=chargeback)
 
     @part.internal("assign")
     def _assign(self, ctx: Context, me: Object, store: str, transaction: str) -> Reply:

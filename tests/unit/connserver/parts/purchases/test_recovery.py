@@ -11,7 +11,7 @@ from connserver.admin.players.details import show_user
 from connserver.admin.players.purchases import dismiss_order, list_unclaimed, recover_order
 from connserver.cli.game_data.purchases import _read_orders
 from connserver.errors import ClusterError, DeliversAgain, NotFound
-from connserver.parts import Transaction
+from connserver.parts import Product, Transaction
 from tests.support.idle import skip_time
 from tests.support.operator import operator
 from tests.support.social_game import kinds_containing
@@ -227,6 +227,23 @@ def test_a_chargeback_follows_the_steam_account_of_an_erased_player(game):
         again = game.world.login("annabel again")
         game.world.advance(POLL_S)
         assert (game.field(player=again), game.field("refunds", again)) == (-200, "2 chargeback;")
+
+
+def test_a_chargeback_stays_listed_until_its_product_is_back_in_the_catalog(game):
+    order = buy_on_steam(game)
+    game.ann.call("game.act", verb="erase")
+    game.world.use([game.plugin(catalog={"hat": Product(ids={"steam": 3}, prices={"USD": 99})})])
+    game.steam.refund(order, chargeback=True)
+    game.world.advance(2 * POLL_S)
+    assert listed(game) == {order: "chargeback"}
+    again = game.world.login("annabel again")
+    game.world.advance(2 * POLL_S)
+    assert (listed(game), game.field(player=again)) == ({order: "chargeback"}, 0)
+    game.world.use([game.plugin()])
+    for _ in range(2):
+        again.call("shop.catalog", store="steam")
+        game.world.advance(POLL_S)
+        assert (listed(game), game.field(player=again)) == ({}, -100)
 
 
 def test_a_shop_that_has_sold_cannot_go_back_to_verify(game):
