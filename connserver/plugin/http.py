@@ -110,6 +110,8 @@ class HttpRequest:
         data = self.body if message is None else message
         expected = hmac.digest(key.encode() if isinstance(key, str) else key, data, digest)
         spellings = (expected.hex(), expected.hex().upper(), b64encode(expected).decode())
+        # A prefix such as "v1," or "HMAC " contains a separator, so only its end stays with the signature.
+        prefix = _split_signatures(prefix)[-1]
         for item in _split_signatures(self.headers.get(header.lower(), "")):
             # compare_digest raises TypeError for non-ASCII strings.
             if item.isascii() and any(hmac.compare_digest(item, prefix + text) for text in spellings):
@@ -153,6 +155,8 @@ class HttpResponse:
         if not isinstance(self.status, int) or not 200 <= self.status <= 599:
             raise ValueError(f"`status` must be an HTTP status from 200 to 599, not {self.status!r}")
         for name, value in self.headers.items():
+            if not isinstance(value, str):
+                raise ValueError(f"the header {name!r} must be a string, not {value!r}")
             if not _is_header(name) or not (
                 value.isprintable() and value.isascii() and value == value.strip()
             ):

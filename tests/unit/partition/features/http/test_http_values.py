@@ -184,5 +184,13 @@ def test_verify_hmac_accepts_only_the_right_signature() -> None:
     assert all(map(is_accepted, (right, right.upper(), b64encode(digest).decode(), f"{wrong} {right}")))
     assert not any(map(is_accepted, (None, "", ",", "é", "\udcff", wrong, right[:-1], f"v1={right}")))
     assert is_accepted(f"t=1,v1={wrong},v1={right}", prefix="v1=") and not is_accepted(right, prefix="v1=")
+    assert is_accepted(f"v1,{wrong} v1,{right}", prefix="v1,")
+    assert is_accepted(f"HMAC {right}", prefix="HMAC ")
+    assert not is_accepted(f"HMAC {wrong}", prefix="HMAC ")
     stamped = hmac.digest(b"sesame", b"1.body", "sha1").hex()
     assert is_accepted(stamped, digest="sha1", message=b"1.body") and not is_accepted(stamped, digest="sha1")
+
+
+def test_a_response_names_a_header_that_is_not_a_string() -> None:
+    with pytest.raises(ValueError, match="'Retry-After' must be a string, not 5"):
+        HttpResponse(headers={"Retry-After": 5})
