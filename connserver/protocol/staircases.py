@@ -1,6 +1,14 @@
 """Slanted walls, which are staircases on a grid: how a slide finds their steps, and straightens its route.
 
 Like `sliding`, this must stay identical to the client libraries. Points are in hundredths of a tile.
+
+A *face* is a straight part of a wall's outline. A *step* is a face between an *inner* (concave) and an
+*outer* (convex) corner, if it or the next face is one tile long. Here, P walks to the right into a step:
+
+    . 1 2 #      A and B are solid, like #. Their left sides are the step, so its `width` is 2.
+    . . B #      The outer corner is at the top left of B, and the inner one at the bottom left of A.
+    . P A #      The next face is the top of B, so `depth` is 1.
+    . # # #      `way_around_step` returns a point in tile 1 and a point in tile 2.
 """
 
 from __future__ import annotations
@@ -21,8 +29,10 @@ LEAD: Final = 300
 """How far before its first step a route can start to turn."""
 
 MAX_SHORTCUT: Final = 1600
+"""The length of a shortcut along either axis."""
+
 MAX_DEVIATION: Final = 150
-"""The length of a shortcut along either axis, and its distance from the points that it skips."""
+"""The distance of a shortcut from the points that it skips, measured along its shorter axis."""
 
 CLEARANCE: Final = 6
 """The distance of a shortcut from solid tiles. It covers the rounding of its ends on a 3D map."""
@@ -43,8 +53,9 @@ def way_around_step(is_free: IsFree, point: Pair, ahead: Pair, dx: int, dy: int)
     `ahead` is the unit vector from the tile of `point` to the solid one. The first point of the result is
     0.25 tiles to the side of the outer corner, and the second is just inside the next tile ahead of that.
     """
-    (x, y), (ahead_x, ahead_y) = point, ahead
-    i, j = x // 100, y // 100
+    x, y = point
+    ahead_x, ahead_y = ahead
+    i, j = x // 100, y // 100  # the tile's column and row
 
     def face_tiles(side_x: int, side_y: int) -> int:
         """Count the tiles of the face towards one side, including the one ahead.
@@ -52,31 +63,41 @@ def way_around_step(is_free: IsFree, point: Pair, ahead: Pair, dx: int, dy: int)
         The count is positive if the face ends at an outer corner there. It is negative if it ends at an inner
         corner, or is too long.
         """
-        count, column, row = 1, i + side_x, j + side_y
+        count = 1
+        column, row = i + side_x, j + side_y
         while count <= MAX_STEP_TILES and is_free(column, row):
             if is_free(column + ahead_x, row + ahead_y):
                 return count
-            count, column, row = count + 1, column + side_x, row + side_y
+            count += 1
+            column, row = column + side_x, row + side_y
         return -count
 
     # Try either side, and swap them if necessary, so that `side` points to the outer corner.
     side_x, side_y = abs(ahead_y), abs(ahead_x)
-    outer, inner = face_tiles(side_x, side_y), face_tiles(-side_x, -side_y)
+    outer = face_tiles(side_x, side_y)
+    inner = face_tiles(-side_x, -side_y)
     if outer < 0:
-        outer, inner, side_x, side_y = inner, outer, -side_x, -side_y
+        outer, inner = inner, outer
+        side_x, side_y = -side_x, -side_y
+    if outer < 0 or inner > 0:
+        return None  # the face has no outer corner, or two
     width = outer - inner - 1  # `inner` is negative, and both counts include the tile ahead
-    if outer < 0 or inner > 0 or width > MAX_STEP_TILES:
+    if width > MAX_STEP_TILES:
         return None
     if width == 1 and is_free(i + 2 * ahead_x, j + 2 * ahead_y):
-        beside = (is_free(i + n * ahead_x - side_x, j + n * ahead_y - side_y) for n in range(-2, 5))
-        if not any(beside):
+        # The line of tiles on the inner corner's side, from 3 before the solid tile to 3 beyond it.
+        free_beside = (is_free(i + n * ahead_x - side_x, j + n * ahead_y - side_y) for n in range(-2, 5))
+        if not any(free_beside):
             return None  # one tile against a straight wall, such as a chest that the player walks up to
     # From the tile beside the outer corner, measure the next face. Both lengths give the slope of the wall.
-    i, j, depth = i + outer * side_x, j + outer * side_y, 1
+    i, j = i + outer * side_x, j + outer * side_y
+    depth = 1
     while depth < MAX_STEP_TILES and is_free(i + (depth + 1) * ahead_x, j + (depth + 1) * ahead_y):
         depth += 1
-    wall = depth * ahead_x + width * side_x, depth * ahead_y + width * side_y
-    if (width > 1 and depth > 1) or not leads_along(*wall, dx, dy):
+    if width > 1 and depth > 1:
+        return None  # a corner of two straight walls
+    wall_direction = depth * ahead_x + width * side_x, depth * ahead_y + width * side_y
+    if not leads_along(*wall_direction, dx, dy):
         return None
     if ahead_x:
         y = j * 100 + 50 - 25 * side_y
@@ -89,16 +110,17 @@ def straighten(is_free: IsFree, points: Sequence[Pair], corners: Sequence[int]) 
     """Replace the zigzag along steps with shortcuts. `corners` are the indexes of their outer corners."""
     # Walk back by LEAD from the point before the first corner. The route up to there stays as it is.
     lead = shorten(points[corners[0] - 1 :: -1], LEAD)
-    index = corners[0] - len(lead)
+    index = corners[0] - len(lead)  # the last of `points` that `route` has passed
     route = [*points[: index + 1], lead[-1]]
+    # Each leg goes to the furthest corner that a shortcut reaches, or else to the next point.
     while index < len(points) - 1:
-        start = index + 1
+        next_index = index + 1
         reachable = (
             corner
             for corner in reversed(corners)
-            if corner > start and _is_shortcut(is_free, route[-1], points, start, corner)
+            if corner > next_index and _is_shortcut(is_free, route[-1], points, next_index, corner)
         )
-        index = next(reachable, start)
+        index = next(reachable, next_index)
         route.append(points[index])
     return route
 
@@ -108,17 +130,18 @@ def shorten(points: Sequence[Pair], length: int) -> list[Pair]:
     route = [points[0]]
     for (x, y), (next_x, next_y) in pairwise(points):
         dx, dy = next_x - x, next_y - y
-        leg = ceil(sqrt(dx * dx + dy * dy))
-        if leg > length:
-            return [*route, (x + int(dx * length / leg), y + int(dy * length / leg))]
+        leg_length = ceil(sqrt(dx * dx + dy * dy))
+        if leg_length > length:
+            return [*route, (x + int(dx * length / leg_length), y + int(dy * length / leg_length))]
         route.append((next_x, next_y))
-        length -= leg
+        length -= leg_length
     return route
 
 
 def _is_shortcut(is_free: IsFree, start: Pair, points: Sequence[Pair], first: int, last: int) -> bool:
     """Whether a straight leg from `start` to the point `last` can replace those from `first` on."""
-    (x, y), (end_x, end_y) = start, points[last]
+    x, y = start
+    end_x, end_y = points[last]
     dx, dy = end_x - x, end_y - y
     longer = max(abs(dx), abs(dy))
     if longer > MAX_SHORTCUT:
@@ -129,9 +152,9 @@ def _is_shortcut(is_free: IsFree, start: Pair, points: Sequence[Pair], first: in
     # that of the center of the row's tile in column 0. A tile whose center is within `reach` must be free.
     reach = (50 + CLEARANCE) * (abs(dx) + abs(dy))
     columns = range(min(x, end_x) // 100, max(x, end_x) // 100 + 1)
-    for j in range(min(y, end_y) // 100, max(y, end_y) // 100 + 1):
-        offset = dx * (j * 100 + 50 - y) - dy * (50 - x)
-        for i in columns:
-            if -reach <= offset - dy * 100 * i <= reach and not is_free(i, j):
+    for row in range(min(y, end_y) // 100, max(y, end_y) // 100 + 1):
+        offset = dx * (row * 100 + 50 - y) - dy * (50 - x)
+        for column in columns:
+            if -reach <= offset - dy * 100 * column <= reach and not is_free(column, row):
                 return False
     return True

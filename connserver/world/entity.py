@@ -89,22 +89,25 @@ class Entity(Object):
                 self.spawn(Sheep, at=(self.x + 5, self.y), wool=0)
     """
 
+    # Set when the class is declared in a world.
     DECLARATION: ClassVar[EntityDeclaration]
-    _has_intent: ClassVar[bool] = False
+    _has_intent: ClassVar[bool] = False  # it has `on_arrive`, or its world is editable; see `intents`
     _has_on_arrive: ClassVar[bool] = False
-    _takes_purpose: ClassVar[bool] = False
-    _cs_has_floors: ClassVar[bool] = False
+    _takes_purpose: ClassVar[bool] = False  # its `on_arrive` has the parameter `purpose`
+    _cs_has_floors: ClassVar[bool] = (
+        False  # some map of its world has floors, not necessarily the current one
+    )
 
     # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
     entity_id: Ref[Object]
     zone: str = ""
-    epoch: int = 0
-    spawn_point: str = ""
+    epoch: int = 0  # grows with each handover, so that outdated copies can be recognized
+    spawn_point: str = ""  # the name of the map's spawn point that it occupies, if any
     spawn_x: float = 0.0
     spawn_y: float = 0.0
-    place: str = transient("")
-    route: bytes = transient(b"")
-    area_ids: str = transient("")
+    place: str = transient("")  # its map and instance; see `split_place`
+    route: bytes = transient(b"")  # a packed `Route`, from which its position at any time is computed
+    area_ids: str = transient("")  # the packed keys of the areas that it has entered and not left
     cs_areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
     cs_intent = ""  # a transient field only if `_has_intent`
     cs_purpose = ""  # a transient field only if `_takes_purpose`
@@ -230,7 +233,7 @@ class Entity(Object):
         if (line := self._cs_line_to(other)) is None:
             return False
         if self._cs_has_floors and (tiles := floors_of(self.tiles)) and not tiles.leads_to(*line):
-            return tiles.is_visible(*line)
+            return tiles.is_visible(*line)  # the target is on another floor
         (x, y), (other_x, other_y) = line
         if self.tiles.line_of_sight(x, y, other_x, other_y):
             return True
@@ -238,15 +241,15 @@ class Entity(Object):
 
     def _cs_line_to(self, other: Position) -> tuple[Point, Point] | None:
         """Return the nearest points of this entity and a target, or None if that is in another place."""
-        own = self.DECLARATION
-        size = None
+        declared = self.DECLARATION
+        other_size = None
         if isinstance(other, Entity):
-            if other.place != self.place or other.DECLARATION.world is not own.world:
+            if other.place != self.place or other.DECLARATION.world is not declared.world:
                 return None
-            size = other.DECLARATION.size
-        if size is None and own.size is None:
+            other_size = other.DECLARATION.size
+        if other_size is None and declared.size is None:
             return self.position, _point_of(other)
-        return nearest_squares(self.position, own.size, _point_of(other), size)
+        return nearest_squares(self.position, declared.size, _point_of(other), other_size)
 
     # --- other entities ---
 
@@ -342,19 +345,20 @@ class Entity(Object):
         each direction, as in `TileMap.find_path`. `purpose` is passed to `Entity.on_arrive`.
         """
         tiles = self.tiles
-        start, from_x, from_y = self._departure(tiles, running.get().world_time)
+        start_time, from_x, from_y = self._departure(tiles, running.get().world_time)
         if y is None:
             points = tiles.path_between((from_x, from_y), _goal_of(x), max_distance)
         else:
             points = tiles.find_path(from_x, from_y, x, y, max_distance)  # type: ignore[arg-type]
-        if points is not None:
-            route = tiles._pack_route(start, self._checked_speed(speed), points)
-            if self._has_intent:
-                self._cs_set_intent(WALK if read_route(route).speed else "")
-            if purpose:
-                self._cs_set_purpose(purpose)
-            self.route = route
-        return points is not None
+        if points is None:
+            return False
+        route = tiles._pack_route(start_time, self._checked_speed(speed), points)
+        if self._has_intent:
+            self._cs_set_intent(WALK if read_route(route).speed else "")
+        if purpose:
+            self._cs_set_purpose(purpose)
+        self.route = route  # last, because `_cs_set_intent` checks whether the former route has ended
+        return True
 
     def follow(
         self, target: Position, *, speed: float | None = None, distance: float = 1.0, purpose: str = ""
@@ -373,8 +377,10 @@ class Entity(Object):
         if (line := self._cs_line_to(target)) is None:
             return False
         position, goal = line
+        # In an editable world, `can_see` needs the target itself to tell whether it is an obstacle.
         looked_at = target if self._has_intent else goal
         if dist(position, goal) <= distance and self.can_see(looked_at):
+            # Coming within `distance` counts as arriving, so restore the intent that `stop` clears.
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
             if arrives:
@@ -384,6 +390,7 @@ class Entity(Object):
         if self._has_intent and self._cs_is_obstacle(target):
             return self._cs_approach(target, checked_speed)
         route = read_route(self.route)
+        # Skip the path search while the route still ends near the target. Routes store a rounded speed.
         is_on_course = running.get().world_time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
@@ -393,9 +400,9 @@ class Entity(Object):
         """Call `walk_to`. An override from before there were floors takes only two numbers."""
         if self._cs_has_floors:
             return self.walk_to(goal, speed=speed)
-        return (
-            self.walk_to(goal[0], goal[1]) if speed is None else self.walk_to(goal[0], goal[1], speed=speed)
-        )
+        if speed is None:
+            return self.walk_to(goal[0], goal[1])
+        return self.walk_to(goal[0], goal[1], speed=speed)
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
         """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
@@ -404,7 +411,8 @@ class Entity(Object):
             return
         uniform = handler.random.uniform
         for _ in range(WANDER_ATTEMPTS):
-            x, y = self.spawn_x + uniform(-radius, radius), self.spawn_y + uniform(-radius, radius)
+            x = self.spawn_x + uniform(-radius, radius)
+            y = self.spawn_y + uniform(-radius, radius)
             if self._cs_has_floors:
                 if goal := stroll_goal(self.tiles, self.spawn_position, x, y):
                     self.walk_to(goal, speed=speed)
@@ -417,11 +425,11 @@ class Entity(Object):
         """Stop at the current position."""
         if self.is_moving:
             tiles = self.tiles
-            start, x, y = self._departure(tiles, running.get().world_time)
-            self.route = tiles._pack_route(start, 0, (x, y))
+            start_time, x, y = self._departure(tiles, running.get().world_time)
+            self.route = tiles._pack_route(start_time, 0, (x, y))
         elif self.cs_intent == WALK:
-            return  # it has arrived
-        if self.cs_intent and self.cs_intent != LAND:
+            return  # it has arrived, and keeps the intent so that `on_arrive` still runs
+        if self.cs_intent and self.cs_intent != LAND:  # a landing entity must still get to a free tile
             self.cs_intent = ""
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
@@ -443,7 +451,8 @@ class Entity(Object):
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
             self._cs_set_intent(_landing_intent(tiles, x, y))
-        self.place, self.route = place, tiles._pack_route(handler.world_time, 0, (x, y))
+        self.place = place
+        self.route = tiles._pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
     def _cs_is_obstacle(self, target: Position) -> bool:
@@ -457,34 +466,36 @@ class Entity(Object):
 
     def _sees_between_squares(self, other: Position, start: Point, end: Point) -> bool:
         """Like `can_see`, without the square of an obstacle at either end. False if there is none."""
-        line = start, end
+        full_line = start, end
         if self._cs_is_blocking():
             start = edge_toward(center_of(start), end)
         if self._cs_is_obstacle(other):
             if center_of(start) == center_of(end):
                 return True
             end = edge_toward(center_of(end), start)
-        return (start, end) != line and self.tiles.line_of_sight(*start, *end)
+        return (start, end) != full_line and self.tiles.line_of_sight(*start, *end)
 
     def _cs_approach(self, obstacle: Position, speed: float) -> bool:
         """Walk to the nearest side of an obstacle that has a path, unless the route already ends at one."""
         route = read_route(self.route)
-        has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
-        is_on_course = has_speed and any(route.destination in side for side in _sides_of(obstacle))
+        speed_matches = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
+        is_on_course = speed_matches and any(route.destination in side for side in _sides_of(obstacle))
         if is_on_course and self._cs_has_floors and (tiles := floors_of(self.tiles)):
+            # The sides have no elevation, so the route may end above or below the obstacle.
             is_on_course = tiles.leads_to(route.destination, _point_of(obstacle))
         return is_on_course or self._walk_beside(obstacle, speed)
 
     def _walk_beside(self, obstacle: Position, speed: float | None = None) -> bool:
+        """Try the nearest free point of each side, nearest first, and walk to the first that has a path."""
         center = _point_of(obstacle)
         distance = partial(dist, self.position)
         tiles = self.tiles.floor_at(center)
-        free = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
-        nearest = sorted((min(side, key=distance) for side in free if side), key=distance)
-        return any(self._cs_walk_to(on_floor_of(center, point), speed) for point in nearest)
+        free_sides = ([point for point in side if tiles.is_free(*point)] for side in _sides_of(obstacle))
+        goals = sorted((min(side, key=distance) for side in free_sides if side), key=distance)
+        return any(self._cs_walk_to(on_floor_of(center, goal), speed) for goal in goals)
 
     def _cs_is_blocking(self) -> bool:
-        blocks = self.DECLARATION.blocks
+        blocks = self.DECLARATION.blocks  # a constant, or the name of the field that decides
         return bool(getattr(self, blocks)) if isinstance(blocks, str) else blocks
 
     def _cs_set_intent(self, intent: str) -> None:
@@ -508,14 +519,14 @@ class Entity(Object):
             raise ValueError(
                 f"`purpose` must be a string of at most {MAX_PURPOSE_CHARS} characters, not {purpose!r:.80}"
             )
-        self.cs_purpose = str.__str__(purpose)
+        self.cs_purpose = str.__str__(purpose)  # a plain `str`, even from a subclass such as an enum
 
     def _cs_arrival(self) -> dict[str, Any]:
         """Return the arguments of `on_arrive`."""
         return {"purpose": self.cs_purpose} if self._takes_purpose else {}
 
     def _own_time(self, present: float) -> float:
-        """Return the world time at which the entity's handlers run."""
+        """Return the world time at which the entity's handlers run. An avatar's can lag the present."""
         return present
 
     def _final_time(self, present: float) -> float:
@@ -607,10 +618,12 @@ def create_entity(
     kind: type[E], place: str, at: Point | str | None, fields: dict[str, Any], **server_fields: Any
 ) -> E:
     """Create an entity in the running handler's partition. For `at`, see `Entity.teleport`."""
+    # `vars`, because an undeclared subclass inherits the declaration of its base.
     if "DECLARATION" not in vars(kind):
         raise TypeError(f"{kind.__name__} cannot be spawned: declare it with @world.entity")
     if kind.DECLARATION.flight is not None:
         raise TypeError(f"{kind.__name__} is a projectile, which cannot be spawned; use `launch`")
+    # Only avatars have `input_ack`. Importing `Avatar` here would be circular.
     if hasattr(kind, "input_ack") and "user" not in server_fields:
         raise TypeError(f"{kind.__name__} is an avatar, which is created when its player joins the world")
     if reserved := SERVER_FIELDS.intersection(fields):
@@ -634,6 +647,7 @@ def create_entity(
 
 
 def _landing_intent(tiles: TileMap, x: float, y: float) -> str:
+    """Return LAND if the tile is unknown or solid, so that the zone finds a free one later."""
     return "" if tiles.is_known(x, y) and tiles.is_free(x, y) else LAND
 
 

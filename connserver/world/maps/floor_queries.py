@@ -2,6 +2,9 @@
 
 Games use the scene's units and *elevations*. `Floors` uses tiles and *levels*, and its module defines those
 and *nodes*. The methods here convert between the two; `n` is the number of tiles per unit.
+
+A *view* is the copy of the map that `floor_at` returns. Its level selects the floor for coordinates that have
+no elevation of their own. Levels of ground are above 0, so level 0 selects the lowest floor.
 """
 
 from __future__ import annotations
@@ -63,8 +66,8 @@ class FloorQueries(_Base):
         super().__init__(grid, scene)
         vars(self)["layers"] = FLOOR_LAYERS
         self._floors = floors if built is None else floors.with_flags(built.flags)
-        self._built = built
-        self._level: float | None = None
+        self._built = built  # None for a map that cannot be edited
+        self._level: float | None = None  # set only in views
 
     def __repr__(self) -> str:
         return f"{super().__repr__()[:-1]}, with {self._floors.count} floors>"
@@ -86,6 +89,7 @@ class FloorQueries(_Base):
         return self._scene.origin[1] + level / HEIGHT_STEPS
 
     def _node(self, x: float, y: float) -> int:
+        """Return the node at a point in units on the view's floor, or NONE."""
         return self._floors.locate(x * self.resolution, y * self.resolution, self._level)
 
     def _ground(self, x: float, y: float) -> float:
@@ -121,6 +125,7 @@ class FloorQueries(_Base):
 
     def _pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:
         n = self.resolution
+        # Sample the ground under the points as the route stores them: rounded, and here in tiles.
         rounded = [to_units(coordinate) * n / PRECISION for coordinate in points]
         corners = list(zip(rounded[::2], rounded[1::2], strict=True))
         samples = profile(self._floors, corners, self._ground(points[0], points[1]))
@@ -132,8 +137,11 @@ class FloorQueries(_Base):
         origin = self.on_ground((line[0], line[1]))
         if self.leads_to(origin, target) or not self.is_visible(origin, target):
             return self._pack_route(start, speed, line)
-        first, last = (self._to_elevation(self.floor_at(end)._ground(*end)) for end in (origin, target))
-        return pack_elevated_route(start, speed, line, [(0.0, first), (dist(origin, target), last)])
+        origin_elevation = self._to_elevation(self.floor_at(origin)._ground(*origin))
+        target_elevation = self._to_elevation(self.floor_at(target)._ground(*target))
+        return pack_elevated_route(
+            start, speed, line, [(0.0, origin_elevation), (dist(origin, target), target_elevation)]
+        )
 
     # --- areas ---
 
@@ -145,12 +153,15 @@ class FloorQueries(_Base):
 
     def area_borders(self, start: Point, end: Point) -> list[float]:
         """Like `AreaIndex.borders_along`, including where the ground rises or falls out of an area."""
-        (left, right), (top, bottom) = sorted((start[0], end[0])), sorted((start[1], end[1]))
+        left, right = sorted((start[0], end[0]))
+        top, bottom = sorted((start[1], end[1]))
         areas = self.area_index.bordering(left, top, right, bottom).union(self.area_index.at(*start))
         limits = {self._to_level(limit) for area in areas for limit in area.elevations if isfinite(limit)}
         fractions = self.area_index.borders_along(start, end)
         floors = self._floors
         n = self.resolution
+        # Follow the ground, and add each tile border at which its level passes an area's top or bottom.
+        # If no area has such a limit, NONE ends the loop at once.
         node = self.floor_at(start)._node(*start) if limits else NONE
         for fraction, side in crossings(start[0] * n, start[1] * n, end[0] * n, end[1] * n):
             former = node
@@ -165,34 +176,36 @@ class FloorQueries(_Base):
     # --- tiles ---
 
     def tile(self, layer: str | int, x: float, y: float) -> int:
-        number = self._layer_index(layer)
+        layer_index = self._layer_index(layer)
         node = self._node(x, y)
-        return 0 if node == NONE else super().tile(self._layer_of(node, number), x, y)
+        return 0 if node == NONE else super().tile(self._layer_of(node, layer_index), x, y)
 
     def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
-        number = self._layer_index(layer)
+        layer_index = self._layer_index(layer)
         node = self._node(x, y)
-        if number == 0 or not self._contains(x, y) or self._built is None:
-            super().set_tile(number, x, y, tile)  # which says why it cannot
+        if layer_index == 0 or not self._contains(x, y) or self._built is None:
+            # The layer of heights, a point outside the map, or a read-only map: the base class raises.
+            super().set_tile(layer_index, x, y, tile)
         elif node != NONE:
-            super().set_tile(self._layer_of(node, number), x, y, tile)
+            super().set_tile(self._layer_of(node, layer_index), x, y, tile)
 
     def entity_at(self, x: float, y: float, kind: Any = None) -> Any:
         if self._built is None:
             return super().entity_at(x, y, kind)
         x, y = x * self.resolution, y * self.resolution
         node = self._floors.locate(x, y, self._level)
-        return self._built.entity_on(None if node == NONE else node // self._floors.area, x, y, kind)
+        floor_number = None if node == NONE else node // self._floors.area
+        return self._built.entity_on(floor_number, x, y, kind)
 
     def floors_under(self, columns: range, rows: range) -> dict[int, int]:
         """Return the number that the view's floor has in each tile of a footprint, by `Floors.tile_at`."""
         nodes = self._floors.spread(self._level or 0.0, columns, rows)
         return {tile: node // self._floors.area for tile, node in nodes.items()}
 
-    def _layer_of(self, node: int, number: int) -> int:
+    def _layer_of(self, node: int, layer_index: int) -> int:
         """Return the index of a node's layer among those of all floors."""
         floor_number = node // self._floors.area
-        return floor_number * len(FLOOR_LAYERS) + number
+        return floor_number * len(FLOOR_LAYERS) + layer_index
 
     def is_free(self, x: float, y: float) -> bool:
         if self._built is not None:
@@ -217,6 +230,7 @@ class FloorQueries(_Base):
         return None
 
     def _free_points(self, x: float, y: float, reach_tiles: float) -> Iterator[Waypoint]:
+        """Yield the free points around (x, y), itself first. It is in units, and they are in tiles."""
         if not isfinite(x + y):
             return
         node = self._node(x, y)
@@ -232,8 +246,10 @@ class FloorQueries(_Base):
             yield from free_points(floors, x, y, self._level, reach_tiles)
 
     def _load_around(self, x: float, y: float, reach_tiles: float) -> None:
+        """In an editable world, load the chunks around a point in tiles, which is clamped to the map."""
         if self._built is not None:
-            x, y = min(max(x, 0.0), self._floors.width - 1), min(max(y, 0.0), self._floors.height - 1)
+            x = min(max(x, 0.0), self._floors.width - 1)
+            y = min(max(y, 0.0), self._floors.height - 1)
             self._built.load_line(x, y, x, y, floor(min(reach_tiles, MAX_SEARCH_TILES)) + 2)
 
     # --- lines ---
@@ -281,26 +297,31 @@ class FloorQueries(_Base):
         """Like `line_of_sight`. An end without an elevation is where the ground leads from the start."""
         if (line := self._line(*start, *end)) is None:
             return False
-        first = self.floor_at(start)._ground(*start)
+        start_level = self.floor_at(start)._ground(*start)
         if elevation_of(end) is None:
-            last = profile(self._floors, (line[:2], line[2:]), first)[-1][1]
+            _, end_level = profile(self._floors, (line[:2], line[2:]), start_level)[-1]
         else:
-            last = self.floor_at(end)._ground(*end)
-        return self._first_opaque((*line[:2], first), (*line[2:], last)) is None
+            end_level = self.floor_at(end)._ground(*end)
+        return self._first_opaque((*line[:2], start_level), (*line[2:], end_level)) is None
 
     def first_wall(self, start: Point, end: Point) -> tuple[float, Point] | None:
         """Like `tile_map.first_wall`, between two points with elevations, which may be in the air."""
         n = self.resolution
-        first, last = (self.floor_at(point)._level or 0.0 for point in (start, end))
+        start_level = self.floor_at(start)._level or 0.0
+        end_level = self.floor_at(end)._level or 0.0
         self._load_around(start[0] * n, start[1] * n, dist(start, end) * n)
-        found = self._first_opaque((start[0] * n, start[1] * n, first), (end[0] * n, end[1] * n, last))
-        if found is None:
+        hit = self._first_opaque(
+            (start[0] * n, start[1] * n, start_level), (end[0] * n, end[1] * n, end_level)
+        )
+        if hit is None:
             return None
-        fraction, tile = found
+        fraction, tile = hit
         wall = (-1.0, -1.0) if tile == NONE else self._center_of(tile)
-        return fraction, elevated(*wall, self._to_elevation(first + (last - first) * fraction))
+        hit_level = start_level + (end_level - start_level) * fraction
+        return fraction, elevated(*wall, self._to_elevation(hit_level))
 
     def _first_opaque(self, start: ScenePoint, end: ScenePoint) -> tuple[float, int] | None:
+        """Call `first_opaque` at eye height. The ends are `(x, y, level)` in tiles, not scene positions."""
         return first_opaque(self._floors, start, end, self._scene.eye_height * HEIGHT_STEPS, self._is_open)
 
     def _is_open(self, tile: int, level: float) -> bool:
@@ -319,28 +340,28 @@ class FloorQueries(_Base):
         n = self.resolution
         floors = self._floors
         ends = [(x * n, y * n) for x, y in (start, end)]
-        level = profile(floors, ends, self.floor_at(start)._ground(*start))[-1][1]
-        return abs(level - self.floor_at(end)._ground(*end)) < MIN_HEADROOM / 2
+        _, reached_level = profile(floors, ends, self.floor_at(start)._ground(*start))[-1]
+        return abs(reached_level - self.floor_at(end)._ground(*end)) < MIN_HEADROOM / 2
 
     def are_on_different_floors(self, start: Point, end: Point) -> bool:
         """Whether either point has ground above or below it that is nearer to the other's elevation."""
-        first, last = elevation_of(start), elevation_of(end)
+        start_elevation, end_elevation = elevation_of(start), elevation_of(end)
         n = self.resolution
         floors = self._floors
-        if first is None or last is None or first == last:
+        if start_elevation is None or end_elevation is None or start_elevation == end_elevation:
             return False
-        first, last = self._to_level(first), self._to_level(last)
+        start_level, end_level = self._to_level(start_elevation), self._to_level(end_elevation)
         tiles = (floors.tile_at(x * n, y * n) for x, y in (start, end))
-        return any(floors.nearest(tile, first) != floors.nearest(tile, last) for tile in tiles)
+        return any(floors.nearest(tile, start_level) != floors.nearest(tile, end_level) for tile in tiles)
 
     def distance(self, start: Point, end: Point) -> float:
         """Return the distance in space, or infinity between floors without a line of sight."""
-        first, last = elevation_of(start), elevation_of(end)
-        if first is None or last is None:
+        start_elevation, end_elevation = elevation_of(start), elevation_of(end)
+        if start_elevation is None or end_elevation is None:
             return dist(start, end)
         if self.are_on_different_floors(start, end) and not self.is_visible(start, end):
             return inf
-        return dist((*start, first), (*end, last))
+        return dist((*start, start_elevation), (*end, end_elevation))
 
     # --- routes ---
 
@@ -350,7 +371,7 @@ class FloorQueries(_Base):
         return self.path_between((x0, y0), (x1, y1), max_distance)
 
     def path_between(self, start: Point, goal: Point, max_distance: float = 48) -> list[float] | None:
-        reach = self._search_tiles(max_distance)
+        reach_tiles = self._search_tiles(max_distance)
         n = self.resolution
         built = self._built
         if not (self._contains(*start) and self._contains(*goal)) or dist(start, goal) > max_distance:
@@ -360,10 +381,13 @@ class FloorQueries(_Base):
             built.load_line(x0, y0, x1, y1, DETOUR_REACH)
         view = self.floor_at(start)
         floors = self._floors
-        first, last = floors.locate(x0, y0, view._level), floors.locate(x1, y1, view.floor_at(goal)._level)
-        if not (floors.is_free(first) and floors.is_free(last)):
+        start_node = floors.locate(x0, y0, view._level)
+        # A goal without an elevation takes the level of the start.
+        goal_node = floors.locate(x1, y1, view.floor_at(goal)._level)
+        if not (floors.is_free(start_node) and floors.is_free(goal_node)):
             return None
-        path = find_path(floors, (x0, y0, first), (x1, y1, last), reach, built.load_window if built else None)
+        load_window = built.load_window if built else None
+        path = find_path(floors, (x0, y0, start_node), (x1, y1, goal_node), reach_tiles, load_window)
         if path is not None and built is not None:
             built.use_path(path)
         return path and self._route_in_units(path)
@@ -371,7 +395,8 @@ class FloorQueries(_Base):
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
         n = self.resolution
         node = self._node(x, y)
-        distance = min(distance * n, MAX_SEARCH_TILES)
-        self._load_around(x * n, y * n, heading_reach(distance))
+        distance_tiles = min(distance * n, MAX_SEARCH_TILES)
+        self._load_around(x * n, y * n, heading_reach(distance_tiles))
+        # From a blocked start, no tile counts as free. `slide_on` then checks the direction and stays put.
         is_free = Sheet(self._floors, node).is_free if self._floors.is_free(node) else lambda i, j: False
-        return self._route_in_units(slide_on(is_free, x * n, y * n, dx, dy, distance))
+        return self._route_in_units(slide_on(is_free, x * n, y * n, dx, dy, distance_tiles))

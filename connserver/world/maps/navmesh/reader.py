@@ -1,4 +1,12 @@
-"""Builds a map from the part of a navigation mesh that its start points reach."""
+"""Builds a map from the part of a navigation mesh that its start points reach.
+
+A *fragment* is the part of one triangle in one tile. A *patch* is the fragments that are connected within a
+tile, and an *island* is the triangles that are connected anywhere. An *entrance* is a marker in ENTRANCES.
+
+1. Cut the triangles into fragments, and drop the islands without an entrance.
+2. Choose the walkable tiles: with `Stacks` if patches lie above each other, and otherwise with `Raster`.
+3. Drop the tiles that no entrance reaches on that grid. `Losses` warns about dropped ground.
+"""
 
 from __future__ import annotations
 
@@ -127,10 +135,11 @@ class _Builder:
         self._losses = Losses(mesh, self._scene, self._columns)
         _join_regions(mesh)
         scale = options.resolution, options.resolution, 1
+        # By triangle and corner: x and y in tiles from the map's origin, and the height in the scene.
         self._triangles = (mesh.triangles[:, :, [0, 2, 1]] - (self._left, self._top, 0)) * scale
 
     def _measure(self, low: Floats, high: Floats) -> None:
-        """Choose the map's origin and size."""
+        """Choose the map's origin and size from the mesh's bounds, which are (x, y, height) in units."""
         default = floor(low[0] / ORIGIN_STEP) * ORIGIN_STEP, floor(low[1] / ORIGIN_STEP) * ORIGIN_STEP
         origin: tuple[int, int] = self._options.origin or default
         self._left, self._top = origin[0], origin[1]
@@ -156,26 +165,32 @@ class _Builder:
         fragments, first, second, connected = self._find_ground()
         joints = first[connected], second[connected]
         patches = label_components(len(fragments.tile), *joints)
-        is_apart = patches[first] != patches[second]
+        in_different_patches = patches[first] != patches[second]
         ones, others = fragments.select(first), fragments.select(second)
-        gaps = abs(ones.height - others.height) * (ones.covers_center & others.covers_center)
+        # The gap counts as 0 unless both fragments cover the tile's center.
+        height_gaps = abs(ones.height - others.height) * (ones.covers_center & others.covers_center)
         objects = [to_object(number, marker, self._scene) for number, marker in enumerate(self._markers, 1)]
-        has_floors = (is_apart & (gaps > MAX_STEP)).any()
+        has_floors = (in_different_patches & (height_gaps > MAX_STEP)).any()
         if has_floors:
             stacks = Stacks(fragments, joints, self._base, self._columns, self._options.resolution)
             return self._build_floors(stacks, objects)
-        is_covered = gaps >= MIN_HEADROOM / HEIGHT_STEPS
+        # On a single floor, a tile takes its highest ground, so whatever lies under that is lost.
+        is_covered = height_gaps >= MIN_HEADROOM / HEIGHT_STEPS
         self._losses.report_tiles(
             ones.tile[is_covered],
             np.minimum(ones.height, others.height)[is_covered],
             "a slope that starts on the same polygon covers it; bake the mesh, or subdivide the slope",
         )
         raster = Raster(fragments, self._columns, self._rows, self._options.resolution)
-        raster.carve(ones.tile[is_apart])
+        raster.carve(ones.tile[in_different_patches])
         return self._build_single_floor(raster, objects)
 
     def _find_ground(self) -> tuple[Fragments, Indexes, Indexes, Mask]:
-        """Return the islands that have an entrance, their pairs in one tile, and which are connected."""
+        """Return the fragments of the islands that have an entrance, and three arrays by pair.
+
+        A pair is two of those fragments in the same tile. The arrays have the index of the first, the index
+        of the second, and whether the two are connected.
+        """
         fragments = cut_into_fragments(self._triangles, self._columns, self._rows)
         if self._options.heights:
             fragments = fragments.select(
@@ -183,32 +198,36 @@ class _Builder:
             )
         first, second = pairs_of(fragments.tile)
         connected = are_connected(self._triangles, fragments, first, second)
-        triangle = fragments.triangle
-        joints = triangle[first[connected]], triangle[second[connected]]
+        triangle_of = fragments.triangle
+        joints = triangle_of[first[connected]], triangle_of[second[connected]]
         islands = label_components(len(self._triangles), *joints)
         entrances = self._find_entrances(fragments.tile, fragments.height)
-        is_kept = np.isin(islands, islands[triangle[entrances]])
-        self._losses.report_islands(fragments, islands, is_kept, self._markers)
-        kept = is_kept[triangle]
+        is_triangle_kept = np.isin(islands, islands[triangle_of[entrances]])
+        self._losses.report_islands(fragments, islands, is_triangle_kept, self._markers)
+        is_fragment_kept = is_triangle_kept[triangle_of]
         # The index that each kept fragment has after the selection.
-        numbers = kept.cumsum(dtype=np.int32) - 1
-        pairs = kept[first] & kept[second]
-        return fragments.select(kept), numbers[first[pairs]], numbers[second[pairs]], connected[pairs]
+        new_indexes = is_fragment_kept.cumsum(dtype=np.int32) - 1
+        is_pair_kept = is_fragment_kept[first] & is_fragment_kept[second]
+        first = new_indexes[first[is_pair_kept]]
+        second = new_indexes[second[is_pair_kept]]
+        return fragments.select(is_fragment_kept), first, second, connected[is_pair_kept]
 
     def _build_single_floor(self, raster: Raster, objects: list[MapObject]) -> Contents:
         tiles = np.flatnonzero(raster.free)
         tiles = tiles[self._are_reached(tiles, raster.heights[tiles], raster.regions()[tiles])]
-        ids = np.zeros((self._rows, self._columns), np.uint32)
-        ids.ravel()[tiles] = np.rint((raster.heights[tiles] - self._base) * HEIGHT_STEPS)
-        opaque = ids == 0
+        levels = np.zeros((self._rows, self._columns), np.uint32)  # 0 where there is no ground
+        levels.ravel()[tiles] = np.rint((raster.heights[tiles] - self._base) * HEIGHT_STEPS)
+        opaque = levels == 0
         for _, bounds, is_opaque in opaque_areas(objects, self._scene):
             opaque[bounds] = is_opaque
-        return self._contents([ids], opaque, objects)
+        return self._contents([levels], opaque, objects)
 
     def _build_floors(self, stacks: Stacks, objects: list[MapObject]) -> Contents:
         reason = f"it has less than {MIN_HEADROOM / HEIGHT_STEPS:g} unit of headroom; remove it from the mesh"
         self._losses.report_tiles(stacks.cramped.tile, stacks.cramped.height, reason)
-        while True:  # without the nodes that are out of reach, others can be the nearest to each other
+        # Nodes are linked to the nearest in height, so removing the unreachable ones can create new links.
+        # Carve again until every node is reached.
+        while True:
             stacks.carve()
             nodes = np.flatnonzero(stacks.free)
             tiles, levels = stacks.tiles[nodes], stacks.levels[nodes]
@@ -216,10 +235,10 @@ class _Builder:
             if is_reached.all():
                 break
             stacks.remove(nodes[~is_reached])
-        count = int(number_floors(tiles).max()) + 1
-        if count > MAX_FLOORS or count * self._columns * self._rows > MAX_NODES:
+        floor_count = int(number_floors(tiles).max()) + 1
+        if floor_count > MAX_FLOORS or floor_count * self._columns * self._rows > MAX_NODES:
             raise MapError(
-                f"it has {count} floors of {self._columns} × {self._rows} tiles, but the limits are "
+                f"it has {floor_count} floors of {self._columns} × {self._rows} tiles, but the limits are "
                 f"{MAX_FLOORS} floors and {MAX_NODES} tiles on all; lower `resolution`, or load its parts as "
                 "maps of their own with heights=(lowest, highest)"
             )
@@ -228,8 +247,8 @@ class _Builder:
         for area, bounds, is_opaque in opaque_areas(objects, self._scene):
             ground = floors.levels[:, *bounds]
             elevations = self._base + ground / HEIGHT_STEPS
-            is_covered = (area.elevations[0] <= elevations) & (elevations < area.elevations[1])
-            floors.opaque[:, *bounds][is_covered | (ground == 0)] = is_opaque
+            is_in_area = (area.elevations[0] <= elevations) & (elevations < area.elevations[1])
+            floors.opaque[:, *bounds][is_in_area | (ground == 0)] = is_opaque
         return self._contents(list(floors.levels), floors.opaque[0], objects, floors)
 
     def _place_on_floors(self, objects: list[MapObject], floors: Floors) -> list[MapObject]:
@@ -246,6 +265,7 @@ class _Builder:
     def _contents(
         self, levels: list[NDArray[Any]], opaque: Mask, objects: list[MapObject], floors: Floors | None = None
     ) -> Contents:
+        """Assemble the map. Each floor gets a layer with its `levels`, and an empty layer for walls."""
         layers = [
             Layer(f"{name} {number}" if number > 1 else name, ids)
             for number, heights in enumerate(levels, 1)
@@ -267,7 +287,8 @@ class _Builder:
         """Return which of some sorted tiles are connected to an entrance, and warn about the others."""
         is_reached = np.isin(regions, regions[self._find_entrances(tiles, heights)])
         lost = np.flatnonzero(~is_reached)
-        lost = lost[np.bincount(regions[lost])[regions[lost]] >= MIN_AREA * self._options.resolution**2]
+        region_sizes = np.bincount(regions[lost])  # in tiles; small regions are dropped without a warning
+        lost = lost[region_sizes[regions[lost]] >= MIN_AREA * self._options.resolution**2]
         reason = "the way there is too narrow or too steep; raise `resolution`, or widen the way"
         self._losses.report_tiles(tiles[lost], heights[lost], reason)
         return is_reached
@@ -279,12 +300,14 @@ class _Builder:
             raise MapError(f'it has no start point{within}; pass markers=[Marker("start", (x, y, z))]')
         nearest = []
         resolution = self._options.resolution
-        for marker in (marker for marker in self._markers if marker.type in ENTRANCES):
+        for marker in self._markers:
+            if marker.type not in ENTRANCES:
+                continue
             x, y, z = marker.at
-            rows = np.clip(
-                (z - self._top + np.array([-1, 1]) * (MARKER_REACH + 1)) * resolution, 0, self._rows
-            )
-            first, end = np.searchsorted(tiles, rows.astype(tiles.dtype) * self._columns)
+            # Only the rows near the marker can be within reach, and they are one slice of the sorted tiles.
+            margins = np.array([-1, 1]) * (MARKER_REACH + 1)
+            row_limits = np.clip((z - self._top + margins) * resolution, 0, self._rows)
+            first, end = np.searchsorted(tiles, row_limits.astype(tiles.dtype) * self._columns)
             xs, zs = self._losses.centers(tiles[first:end])
             distances = np.hypot(np.hypot(xs - x, zs - z), heights[first:end] - y)
             if distances.min(initial=np.inf) > MARKER_REACH:
@@ -318,5 +341,6 @@ def _join_regions(mesh: Mesh) -> None:
 
 
 def _tile_flags(layer: int, tile: int) -> int:
-    number, is_walls = divmod(layer, len(FLOOR_LAYERS))
-    return (SOLID | OPAQUE) << number * FLOOR_BITS if is_walls and tile else 0
+    """Return the flags of a tile ID. Any tile in a layer of walls is solid and opaque on that floor."""
+    floor_number, is_walls = divmod(layer, len(FLOOR_LAYERS))
+    return (SOLID | OPAQUE) << (floor_number * FLOOR_BITS) if is_walls and tile else 0

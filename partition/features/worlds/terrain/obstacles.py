@@ -3,6 +3,9 @@
 Routes are indexed by chunk. Those near a changed tile are cut at once, which is cheap, and ticks find their
 detours. Only transient fields change and no handler runs, so this also works on lent entities.
 
+*Scenery* is the kinds that stay inside a wall that is built on them; see `is_scenery`. A *backdated key* is a
+steering input that takes effect in the past. Rectangles are (left, top, right, bottom), all inclusive.
+
 Invariant: a watched route touches no wall, not even on the part that has been walked. A backdated key
 therefore never starts in a wall. And if a zone takes over a route that does touch one, the wall was built
 during the handover or failover, and the entity is put back before it. `trails` does the same for
@@ -42,6 +45,7 @@ SEARCHED_CHUNKS_PER_S: Final = 50
 """A chunk takes milliseconds to load, but a search must end before unused chunks are unloaded again."""
 
 _SOLID_BITS: Final = int.from_bytes(bytes([ANY_SOLID]) * CHUNK_AREA)
+"""Selects the solid bits of every tile from a chunk's flags, read as one integer."""
 
 
 class Watch(Struct, eq=False):
@@ -58,9 +62,9 @@ class Watch(Struct, eq=False):
     is_verified: bool = True
     """False until a route that this zone has taken over has been compared with all its chunks."""
     version: int = 0
-    """That of the terrain at the last comparison."""
+    """`Terrain.version` when the route was last compared with the tiles."""
     searched_tiles: int = 0
-    """How far around the solid start at which an avatar waits there is no open ground."""
+    """For an avatar that waits at a solid start: the radius that was searched without finding open ground."""
     trail: trails.Trail | None = None
     """Kept from the time at which it first comes near a zone of another group."""
 
@@ -70,6 +74,7 @@ class Obstacles:
 
     def __init__(self, core: Core, zones: ZoneRegistry) -> None:
         self.by_chunk: dict[tuple[Terrain, ChunkKey], dict[Watch, None]] = {}
+        """The routes near each chunk. Here and below, a `dict[Watch, None]` is an ordered set."""
         self.waiting: dict[Watch, None] = {}
         """The entities that wait for a detour, a landing or chunks."""
         self._watches: dict[Entry, Watch] = {}
@@ -114,6 +119,7 @@ class Obstacles:
                 self._repair(watch, self._turn.world_time)
 
     def _index(self, watch: Watch) -> None:
+        """List an entity under the chunks of its current route, and add the former route to its trail."""
         former = watch.route
         route = watch.entry.route
         if watch.trail is not None and former is not None:
@@ -121,7 +127,8 @@ class Obstacles:
             trails.extend(watch.trail, former, route, horizon)
         watch.route = route
         bounds = route.bounds()
-        (left, top), (right, bottom) = tile_at(watch.terrain, bounds[:2]), tile_at(watch.terrain, bounds[2:])
+        left, top = tile_at(watch.terrain, bounds[:2])
+        right, bottom = tile_at(watch.terrain, bounds[2:])
         left, top, right, bottom = watch.bounds = left - 1, top - 1, right + 1, bottom + 1
         span = left // CHUNK_TILES, top // CHUNK_TILES, right // CHUNK_TILES, bottom // CHUNK_TILES
         if span != watch.span:
@@ -137,7 +144,7 @@ class Obstacles:
     def _is_near_other_group(self, watch: Watch) -> bool:
         """Whether another group can own a chunk of an entity's route, or an entity that covers its tiles."""
         zone = watch.zone
-        side = CHUNK_TILES / watch.terrain.resolution
+        side = CHUNK_TILES / watch.terrain.resolution  # of a chunk, in world units
         left, top, right, bottom = (index * side for index in watch.span)
         return any(
             not self._router.is_local(region.address)
@@ -165,11 +172,13 @@ class Obstacles:
                 self._store.set_transient(entry.body, "route", arrived.data)
 
     def _is_current(self, watch: Watch) -> bool:
+        """Whether the entity is still in the watch's zone, and that zone is still loaded."""
         return bool(watch.entry.body) and self._zones.loaded.get(watch.zone.name) is watch.zone
 
     # --- trails ---
 
     def _walked(self, watch: Watch, since: float) -> list[Stretch]:
+        """Return what an entity has walked since a world time, on its trail and its current route."""
         route = watch.entry.route
         now = self._turn.world_time
         current = [Stretch(route.data, route.start, min(now, route.end))] if route.start < route.end else []
@@ -188,7 +197,7 @@ class Obstacles:
         trail: list[Stretch] = []
         for stretch in self._walked(watch, terrains.replicas.horizon):
             left, top, right, bottom = (
-                each * watch.terrain.resolution for each in read_route(stretch.route).bounds()
+                edge * watch.terrain.resolution for edge in read_route(stretch.route).bounds()
             )
             keys = watch.terrain.keys_within(left, top, right, bottom)
             since = min(confirmed_at.get(terrains.id_of(watch.terrain, key), inf) for key in keys)
@@ -234,28 +243,28 @@ class Obstacles:
         """Repair the routes near the tiles that have changed, and in the chunks that have become known."""
         terrains = self._zones.terrains
         changes, terrains.changes = terrains.changes, {}
-        late, terrains.late = terrains.late, {}
-        affected: dict[Watch, float] = {}
-        closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}
-        for (terrain, key), (time, before, after, version) in changes.items():
+        late_since, terrains.late = terrains.late, {}
+        affected: dict[Watch, float] = {}  # with the world time of the change
+        closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}  # the new walls
+        for (terrain, key), (changed_at, old_flags, new_flags, version) in changes.items():
             left, top, right, bottom = -inf, -inf, inf, inf  # all of a chunk that has just become known
-            if before is not None:
-                if not (tiles := _changed_tiles(key, before, after)):
+            if old_flags is not None:
+                if not (tiles := _changed_tiles(key, old_flags, new_flags)):
                     continue
                 walls = [tile for tile, is_solid in tiles.items() if is_solid]
                 closed[terrain].update(walls)
-                if walls and (terrain, key) in late:
-                    self._undo_passages(terrain, walls, late[terrain, key])
+                if walls and (terrain, key) in late_since:
+                    self._undo_passages(terrain, walls, late_since[terrain, key])
                 columns, rows = zip(*tiles, strict=True)
                 left, top, right, bottom = min(columns), min(rows), max(columns), max(rows)
             for watch in self.by_chunk.get((terrain, key), ()):
-                if before is None and watch.version >= version:
+                if old_flags is None and watch.version >= version:
                     continue  # its comparison has already seen this chunk
-                bounds = watch.bounds
-                if bounds[0] <= right and bounds[1] <= bottom and left <= bounds[2] and top <= bounds[3]:
-                    affected.setdefault(watch, time)
-        for watch, time in affected.items():
-            self._repair(watch, time, closed[watch.terrain])
+                x0, y0, x1, y1 = watch.bounds
+                if x0 <= right and y0 <= bottom and left <= x1 and top <= y1:
+                    affected.setdefault(watch, changed_at)
+        for watch, changed_at in affected.items():
+            self._repair(watch, changed_at, closed[watch.terrain])
 
     def _undo_passages(self, terrain: Terrain, walls: list[Tile], since: float) -> None:
         """Put back the entities that have crossed these walls since another group built them."""
@@ -268,7 +277,7 @@ class Obstacles:
         """Give each waiting entity a turn until a Unix time, and yield its zone."""
         for watch in list(self.waiting):
             self.apply_changes()
-            del self.waiting[watch]
+            del self.waiting[watch]  # `_repair` adds it again, at the end, if it must keep waiting
             self._repair(watch, self._turn.world_time, may_search=True)
             yield watch.zone
             if self._turn.now >= until:
@@ -285,7 +294,10 @@ class Obstacles:
         entry = watch.entry
         terrain = watch.terrain
         now = self._turn.world_time
-        if not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
+        if not self._is_current(watch):
+            return
+        entity = self._zones.read(entry.body)
+        if entity is None:
             return
         if entity.route != entry.route.data:
             return  # `on_leave` has moved it, and it is going offline
@@ -303,6 +315,8 @@ class Obstacles:
             if None not in chunks:
                 watch.is_verified = True
             repair.avoid_walls(since, closed)
+
+        # The first ring around a solid start is searched at once, and further rings by `run_waiting`.
         if repair.is_at_solid_start and (may_search or not watch.searched_tiles):
             self._widen_search(watch, repair)
         if repair.intent != LAND:
@@ -312,7 +326,8 @@ class Obstacles:
             repair.find_detour()
             has_given_up = not repair.intent
             if has_given_up and "think" in entry.kind.hooks and entry.think_at > now:
-                zone.schedule_think(entry, now)
+                zone.schedule_think(entry, now)  # no path is left, so let the game choose another goal
+
         if repair.needs_chunks or repair.intent.startswith((DETOUR, LAND)) or not watch.is_verified:
             self.waiting[watch] = None
             self._zones.wake(zone)
@@ -320,31 +335,34 @@ class Obstacles:
         self._zones.reroute(entity, zone, entry, repair.route, own_time)
         if entry.route is not route:
             self._index(watch)
-            if closed:  # with the wall, so that the invariant also holds after a failover
+            if closed:  # save the route together with the wall, so that the invariant survives a failover
                 self._outcomes.save_transients(entry.body)
 
     def _widen_search(self, watch: Watch, repair: Repair) -> None:
         """Look for ground around a solid start, in one more ring of chunks, which can take several ticks."""
         terrain = watch.terrain
-        reach = watch.searched_tiles + CHUNK_TILES
-        if reach >= max(terrain.width, terrain.height):
-            reach = MAX_SEARCH_TILES
-        keys = terrain.keys_near(*repair.route.origin, (reach + 2 * POCKET_TILES) / terrain.resolution)
+        reach_tiles = watch.searched_tiles + CHUNK_TILES
+        if reach_tiles >= max(terrain.width, terrain.height):
+            reach_tiles = MAX_SEARCH_TILES  # this ring covers the whole map, so make it the last
+        keys = terrain.keys_near(*repair.route.origin, (reach_tiles + 2 * POCKET_TILES) / terrain.resolution)
+        # After the first ring, load a few chunks per tick, and search only when all are there.
         if watch.searched_tiles and (missing := [key for key in keys if key not in terrain.loaded]):
             for key in missing[: ceil(SEARCHED_CHUNKS_PER_S / terrain.world.declared.hz)]:
                 terrain.chunk_at(key)
             return
-        repair.leave_start(terrain, reach)
+        repair.leave_start(terrain, reach_tiles)
         if repair.is_at_solid_start and not repair.needs_chunks:
-            watch.searched_tiles = reach
+            watch.searched_tiles = reach_tiles
         if watch.searched_tiles < MAX_SEARCH_TILES:
             return
+        # There is no ground within reach: stop waiting, and report it once per map.
         repair.intent = ""
         world = watch.zone.world.name
         place = terrain.place
         x, y = repair.route.origin
-        if (names := (world, split_place(place)[0])) not in self._reported_maps:
-            self._reported_maps.add(names)
+        world_and_map = world, split_place(place)[0]
+        if world_and_map not in self._reported_maps:
+            self._reported_maps.add(world_and_map)
             self._dispatcher.report(
                 f"world {world}: {place!r} has no free tile within {MAX_SEARCH_TILES} tiles of its start at "
                 f"({x:g}, {y:g}), so avatars there cannot move; move the start, give the map ground near it, "
@@ -354,6 +372,7 @@ class Obstacles:
 
 def _changed_tiles(key: ChunkKey, before: bytes, after: bytes) -> dict[Tile, bool]:
     """Compare the flags of a chunk, and return the tiles that have become solid (True) or free."""
+    # Flags have one byte per tile. Big integers and a regex compare them without a Python loop over tiles.
     differences = ((int.from_bytes(before) ^ int.from_bytes(after)) & _SOLID_BITS).to_bytes(CHUNK_AREA)
     indexes = [match.start() for match in re.finditer(rb"[^\0]", differences)]
     return {tile_of(key, index): bool(after[index] & differences[index]) for index in indexes}

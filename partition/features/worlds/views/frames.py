@@ -1,5 +1,8 @@
 """Sends each player one frame per tick with the changes in its view, within the world's byte budget.
 
+A *row* is an entity as clients receive it. A player's *view* is the set of entities around its avatar, and
+its *backlog* is those of them whose current row it has not been sent.
+
 A row is packed once per change, and a frame concatenates rows. The budget is a token bucket, the player's
 *credit*. A frame that would exceed it has only a selection of the rows and events. What cannot wait, such as
 the avatar's own fields, then becomes *debt*, which is repaid gradually so that the view never freezes.
@@ -37,8 +40,10 @@ REPAYMENT_PART: Final = 0.25
 """The part of the budget that repays debt while rows wait."""
 
 EVENTS_PART: Final = 0.15
+"""The part of the credit for events in a crowd."""
+
 EVENTS_OVERDRAFT_S: Final = 0.2
-"""The part of the credit for events in a crowd, and how much debt they can cause, since they cannot wait."""
+"""How much debt events can cause, in seconds of the budget, since they cannot wait."""
 
 SNAPSHOT_OVERDRAFT_S: Final = 3.0
 """How much debt a full snapshot can cause. What it omits disappears from the screen until it is sent."""
@@ -83,18 +88,21 @@ class Publication:
         self._turn = turn
         self._now = now = turn.world_time
         self._head = _pack({"msg": "room.shared", "room": zone.name, "t": round(now, 3)})[1:]
+        """The fields that every frame has, without the one-byte header of their map."""
         self._frames: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
         """By gateway and connection."""
 
     def send(self) -> None:
         """Send the frames, and start collecting the changes for the next ones."""
         zone = self._zone
-        former, zone.tile_stream = zone.tile_stream, None
+        former_stream = zone.tile_stream
+        zone.tile_stream = None
         if zone.by_binding:
             if zone.world.declared.editable and self._terrains is not None:
                 terrain = self._terrains.get(zone.world, zone.region.place)
-                zone.tile_stream = TileStream(terrain, self._now, former)
+                zone.tile_stream = TileStream(terrain, self._now, former_stream)
             entities = zone.visible = zone.visible or VisibleEntities()
+            # The first update takes all entries, and later ones only those that have changed.
             entities.update(zone.unpublished if entities.changes else zone.entries)
             events = VisibleEvents(zone, entities)
             if oversized := self._add_frames(entities, events):
@@ -113,18 +121,20 @@ class Publication:
         This is the hottest loop of a world, so it makes few calls for a player without news of its own.
         """
         zone = self._zone
-        budget = self._zone.world.declared.bytes_per_s
-        allowance = int(budget * max(self._now - zone.published_at, 0.0))
-        max_credit = int(budget * BURST_S)
-        packed_rows, packed_events = {0: b""}, {0: b""}  # by mask, since neighbors get the same
+        bytes_per_s = self._zone.world.declared.bytes_per_s
+        refill = int(bytes_per_s * max(self._now - zone.published_at, 0.0))
+        max_credit = int(bytes_per_s * BURST_S)
+        # Cached by mask, since neighbors get the same rows and events.
+        packed_rows = {0: b""}
+        packed_events = {0: b""}
         changed = entities.changes[-1]
         oversized = []
         has_extras = zone.tile_stream is not None or zone.state != zone.sent_state
         for (gateway, connection), player in zone.by_binding.items():
             # Refill the credit. Debt takes a part of the refill, and all that would overflow.
-            credit = player.credit + allowance
+            credit = player.credit + refill
             if player.debt:
-                repaid = min(player.debt, max(int(allowance * REPAYMENT_PART), credit - max_credit))
+                repaid = min(player.debt, max(int(refill * REPAYMENT_PART), credit - max_credit))
                 credit = credit - repaid
                 player.debt = player.debt - repaid
             player.credit = credit = credit if credit < max_credit else max_credit
@@ -134,21 +144,21 @@ class Publication:
                 player.slot = entities.slots[player.entry.id]
                 player.view = 0
                 player.backlog = 0
-            column, row = entities.columns[player.slot], entities.rows[player.slot]
-            view = entities.from_column[column] & entities.from_row[row]
-            rows = view & changed
-            heard = events.from_column[column] & events.from_row[row]
+            cell_column, cell_row = entities.columns[player.slot], entities.rows[player.slot]
+            view = entities.from_column[cell_column] & entities.from_row[cell_row]
+            row_mask = view & changed
+            event_mask = events.from_column[cell_column] & events.from_row[cell_row]
 
             fields: tuple[bytes, ...] = ()
             values: tuple[bytes, ...] = ()
             if view != player.view:
-                kept = view & player.view
-                if kept != player.view:
-                    fields = (_join(_gone, player.view ^ kept, entities.paths),)
-                rows |= view ^ kept  # those that have come into view
+                still_in_view = view & player.view
+                if still_in_view != player.view:
+                    fields = (_join(_gone, player.view ^ still_in_view, entities.paths),)
+                row_mask |= view ^ still_in_view  # those that have come into view
                 player.view = view
-            if (rows >> player.slot) & 1:  # the player's own avatar is sent apart from the others
-                rows ^= 1 << player.slot
+            if (row_mask >> player.slot) & 1:  # the player's own avatar is sent apart from the others
+                row_mask ^= 1 << player.slot
                 values = (b"\xa4self" + player.entry.row,)
             if player.own != player.sent_own or player.needs_snapshot:
                 values += (b"\xa3own" + player.own,)
@@ -157,29 +167,32 @@ class Publication:
                 fields += self._own_fields(player)
             if has_extras or player.tracked is not player.sent_tracked:
                 fields += self._extra_fields(player)
-                credit = player.credit
+                credit = player.credit  # the tile stream may have spent some to repay debt
 
             # Send everything if it fits. Otherwise the rows join the backlog, from which `Crowd` selects.
             if not player.backlog:
-                if not (rows or heard or fields or values):
+                if not (row_mask or event_mask or fields or values):
                     continue
-                if (near := packed_rows.get(rows)) is None:
-                    near = packed_rows[rows] = _join(_near, rows, entities.items)
-                if (happened := packed_events.get(heard)) is None:
-                    happened = packed_events[heard] = _join(_events, heard, events.items)
-                if len(near) + len(happened) < credit:
-                    if heard & events.with_radius:
-                        happened = _join(_events, events.reaching(player, heard, self._now), events.items)
-                        if not (rows or happened or fields or values):
+                if (near_value := packed_rows.get(row_mask)) is None:
+                    near_value = packed_rows[row_mask] = _join(_near, row_mask, entities.items)
+                if (events_field := packed_events.get(event_mask)) is None:
+                    events_field = packed_events[event_mask] = _join(_events, event_mask, events.items)
+                # Check the cached parts first, before the work that is specific to this player.
+                if len(near_value) + len(events_field) < credit:
+                    if event_mask & events.with_radius:
+                        events_field = _join(
+                            _events, events.reaching(player, event_mask, self._now), events.items
+                        )
+                        if not (row_mask or events_field or fields or values):
                             continue
-                    frame = self._pack_frame(fields, values, near, happened)
+                    frame = self._pack_frame(fields, values, near_value, events_field)
                     if len(frame) <= credit:
                         self._frames[gateway][connection] = frame
                         player.credit = credit - len(frame)
                         player.needs_snapshot = False
                         continue
-            player.backlog = (player.backlog & view) | rows
-            oversized.append(_Oversized((gateway, connection), player, fields, values, heard))
+            player.backlog = (player.backlog & view) | row_mask
+            oversized.append(_Oversized((gateway, connection), player, fields, values, event_mask))
         return oversized
 
     def _add_selection(self, oversized: _Oversized, crowd: Crowd, events: VisibleEvents) -> None:
@@ -187,31 +200,31 @@ class Publication:
         player = oversized.player
         fields = oversized.fields
         values = oversized.values
-        budget = self._zone.world.declared.bytes_per_s
+        bytes_per_s = self._zone.world.declared.bytes_per_s
         credit = player.credit - len(self._head)
-        heard = oversized.events
-        size = 0
-        overdraft = 0
-        if heard:
-            share = max(int(credit * EVENTS_PART), 0)
-            limit = share + max(int(budget * EVENTS_OVERDRAFT_S) - player.debt, 0)
-            heard, size = crowd.select_events(player, heard, limit)
-            overdraft = max(min(size, limit) - share, 0)
+        event_mask = oversized.events
+        event_bytes = 0
+        overdraft = 0  # the bytes that the selection may take as debt
+        if event_mask:
+            event_share = max(int(credit * EVENTS_PART), 0)
+            event_limit = event_share + max(int(bytes_per_s * EVENTS_OVERDRAFT_S) - player.debt, 0)
+            event_mask, event_bytes = crowd.select_events(player, event_mask, event_limit)
+            overdraft = max(min(event_bytes, event_limit) - event_share, 0)
         if player.needs_snapshot:
-            overdraft = max(int(budget * SNAPSHOT_OVERDRAFT_S) - player.debt, 0)
+            overdraft = max(int(bytes_per_s * SNAPSHOT_OVERDRAFT_S) - player.debt, 0)
             player.needs_snapshot = False
-        rows = crowd.select_rows(player, credit + overdraft - size)
-        if heard & events.with_radius:
-            heard = events.reaching(player, heard, self._now)
-        if not (rows or heard or fields or values):
+        rows = crowd.select_rows(player, credit + overdraft - event_bytes)
+        if event_mask & events.with_radius:
+            event_mask = events.reaching(player, event_mask, self._now)
+        if not (rows or event_mask or fields or values):
             return
         gateway, connection = oversized.binding
-        near = _near(len(rows)) + b"".join(rows)
-        frame = self._pack_frame(fields, values, near, _join(_events, heard, events.items))
+        near_value = _near(len(rows)) + b"".join(rows)
+        frame = self._pack_frame(fields, values, near_value, _join(_events, event_mask, events.items))
         self._frames[gateway][connection] = frame
         # Only the selection is charged at once, or large private fields would hold up the rows.
         charge = 0
-        if rows or heard:
+        if rows or event_mask:
             deferred_bytes = sum(map(len, fields + values)) + overdraft
             charge = max(len(frame) - deferred_bytes, 0)
         player.credit -= charge
@@ -241,6 +254,7 @@ class Publication:
         return fields
 
     def _snapshot_fields(self, player: Player) -> tuple[bytes, ...]:
+        """Return the fields that make a frame a full snapshot."""
         epoch = _pack(player.entry.epoch)
         avatar = player.entry.packed_id
         extras = [
@@ -268,17 +282,18 @@ class Publication:
         }
         if world.takes_headings:
             description["any_angle"] = True
-        return _pack({"world": description})[1:]
+        return _pack({"world": description})[1:]  # without the map's header
 
     def _pack_frame(
         self, fields: tuple[bytes, ...], values: tuple[bytes, ...], near: bytes, events: bytes
     ) -> bytes:
         """Pack a `room.shared` message. `near` is a value and `events` a field, unless they are empty."""
-        in_set = len(values) + 1 if near else len(values)
-        header = _HEADERS[len(fields) + (1 if in_set else 0) + (1 if events else 0)]
+        set_size = len(values) + 1 if near else len(values)
+        field_count = len(fields) + (1 if set_size else 0) + (1 if events else 0)
+        header = _HEADERS[field_count]
         if fields or values:
-            return b"".join([header, self._head, *fields, _SET[in_set], *values, near, events])
-        return b"".join((header, self._head, _SET[in_set], near, events))
+            return b"".join([header, self._head, *fields, _SET[set_size], *values, near, events])
+        return b"".join((header, self._head, _SET[set_size], near, events))
 
 
 def _join(opening: Callable[[int], bytes], mask: int, items: list[bytes]) -> bytes:
