@@ -1,4 +1,9 @@
-"""Undoes in place what handlers have done to a plugin's globals, and keeps what the test has done to them."""
+"""Undoes in place what handlers have done to a plugin's globals, and keeps what the test has done to them.
+
+The journal is *recording* while a world runs. A change at any other time is the test's, and is called a
+*patch*. If a handler changes a global from 0 to 1, and the test then patches it to 5, `undo` leaves the 5.
+Once the patch has ended and put the 1 back, the next `undo` restores the 0.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +33,12 @@ from typing import Any, Final
 from connserver.plugin.imports.snapshot import is_constant_type
 
 _ABSENT: Final = object()
+"""The value of a key that a holder does not have. Writing it deletes the key."""
 _WRAPPERS: Final = (tuple, frozenset, staticmethod, classmethod, property, partial, MethodType)
+"""Types that are not watched themselves, but can refer to objects that are."""
 _CONTAINERS: Final = (dict, set, list, deque, bytearray)
-_DATA: Final = (int, str, SimpleNamespace, GenericAlias, UnionType, MappingProxyType)
-_STATELESS: Final = ("connserver.", "partition.", "unittest.", "dataclasses.")
+_NATIVE_DATA_TYPES: Final = (int, str, SimpleNamespace, GenericAlias, UnionType, MappingProxyType)
+_STATELESS_MODULES: Final = ("connserver.", "partition.", "unittest.", "dataclasses.")
 _IMMUTABLE_TYPE: Final = 1 << 8
 """The flag of classes that are written in C."""
 
@@ -41,9 +48,12 @@ class _Items(list[Any]):
 
 
 def _same(one: object, other: object) -> bool:
+    """Compare by identity, except for the copies that `_read` makes of sequences and buffers."""
     if type(one) is _Items and type(other) is _Items:
         return len(one) == len(other) and all(map(is_, one, other))
-    return one is other or (type(one) is bytes and type(other) is bytes and one == other)
+    if type(one) is bytes and type(other) is bytes:
+        return one == other
+    return one is other
 
 
 def _read(holder: Any) -> dict[Any, Any]:
@@ -59,10 +69,11 @@ def _read(holder: Any) -> dict[Any, Any]:
     if isinstance(holder, memoryview):
         return {"": holder.tobytes()}
     slots = {}
-    for name, slot in chain.from_iterable(vars(cls).items() for cls in type(holder).__mro__[:-1]):
-        if isinstance(slot, MemberDescriptorType) or name == "cell_contents":
-            with suppress(AttributeError, ValueError):
-                slots[slot] = slot.__get__(holder)
+    for cls in type(holder).__mro__[:-1]:  # without `object`
+        for name, slot in vars(cls).items():
+            if isinstance(slot, MemberDescriptorType) or name == "cell_contents":
+                with suppress(AttributeError, ValueError):  # an unset slot, or an empty cell
+                    slots[slot] = slot.__get__(holder)
     return slots
 
 
@@ -96,6 +107,7 @@ def _delete(holder: Any, key: Any) -> None:
 
 
 def _is_internal(key: object) -> bool:
+    """Whether a key is a name like `__builtins__` or an enum's `_member_map_`, which is not followed."""
     return isinstance(key, str) and key.startswith("_") and key.endswith("_")
 
 
@@ -109,19 +121,24 @@ class GlobalsJournal:
     def __init__(self) -> None:
         self.is_recording = False
         self.own_modules: set[str] = set()
+        """The names of the plugin's modules. Classes and functions from other modules are not watched."""
         self._seen: dict[int, object] = {}
+        """The visited objects by `id`. Keeping them alive prevents the reuse of their IDs."""
         self._holders: list[tuple[Any, dict[Any, Any]]] = []
         """Each holder, with its content at the last comparison."""
-        self._generators: list[tuple[Any, Any]] = []
+        self._rewindables: list[tuple[Any, Any]] = []
         """Each `Random`, `count` and `lru_cache`, with the start to which `_rewind` returns it."""
         self._changes: dict[tuple[int, Any], list[tuple[object, object]]] = {}
-        """By holder and key, the values before and after. A test's change in between starts a new pair."""
+        """By index in `_holders` and key, the values before and after, oldest pair first.
+
+        Consecutive recorded changes share a pair. A test's change in between starts a new one.
+        """
 
     def watch(self, module: ModuleType) -> bool:
         """Watch a module that has just been executed. Returns whether all its state can be restored."""
         self.own_modules.add(module.__name__)
-        self._add(vars(module))
-        return self._follow(value for key, value in vars(module).items() if not _is_internal(key))
+        self._watch_holder(vars(module))
+        return self._watch_reachable(value for key, value in vars(module).items() if not _is_internal(key))
 
     @contextmanager
     def recording(self, is_on: bool = True) -> Iterator[None]:
@@ -136,43 +153,54 @@ class GlobalsJournal:
     def switch(self, is_on: bool) -> None:
         """Start or stop recording."""
         if is_on != self.is_recording:
-            self._compare()
+            self._detect_changes()
             self.is_recording = is_on
 
     def undo(self) -> None:
         """Undo the recorded changes. One that a patch hides is undone by a call after the patch has ended."""
-        self._compare()
+        self._detect_changes()
         for (index, key), changes in list(self._changes.items()):
             holder, state = self._holders[index]
             for position, (before, after) in reversed(list(enumerate(changes))):
-                if _same(state.get(key, _ABSENT), after) and not _same(before, after):
+                is_in_effect = _same(state.get(key, _ABSENT), after)
+                if is_in_effect and not _same(before, after):
                     _write(holder, key, before)
-                    _write(state, key, before)
-                if _same(state.get(key, _ABSENT), before):
+                    _write(state, key, before)  # or the next comparison would take this for a change
+                is_undone = _same(state.get(key, _ABSENT), before)
+                if is_undone:
                     del changes[position:]
             if not changes:
                 del self._changes[index, key]
-        self._generators = [(self._rewind(each, start), start) for each, start in self._generators]
+        self._rewindables = [(self._rewind(each, start), start) for each, start in self._rewindables]
 
-    def _rewind(self, generator: Any, start: Any) -> object:
-        if isinstance(generator, Random):
-            generator.setstate(start)
-        elif not isinstance(generator, count):
-            generator.cache_clear()
-        elif repr(generator) != start:  # a counter cannot go back, so it is replaced
-            new = count(*literal_eval(f"[{start.removeprefix('count(')[:-1]}]"))
-            for holder, state in self._holders:
-                for key in [key for key, value in state.items() if value is generator]:
-                    _write(holder, key, new)
-                    state[key] = new
-            return new
-        return generator
+    def _rewind(self, rewindable: Any, start: Any) -> object:
+        """Reset a `Random`, `count` or `lru_cache`, and return it or its replacement."""
+        if isinstance(rewindable, Random):
+            rewindable.setstate(start)
+        elif isinstance(rewindable, count):
+            if repr(rewindable) != start:
+                return self._replace_counter(rewindable, start)
+        else:
+            rewindable.cache_clear()
+        return rewindable
 
-    def _compare(self) -> None:
+    def _replace_counter(self, counter: object, start: str) -> object:
+        """Replace a `count`, which cannot go back. `start` is its first `repr`, such as "count(1, 2)"."""
+        arguments = start.removeprefix("count(")[:-1]
+        replacement = count(*literal_eval(f"[{arguments}]"))
+        for holder, state in self._holders:
+            keys = [key for key, value in state.items() if value is counter]
+            for key in keys:
+                _write(holder, key, replacement)
+                state[key] = replacement
+        return replacement
+
+    def _detect_changes(self) -> None:
+        """Compare each holder with its last content. Record a world's changes, and watch a test's values."""
         for index, (holder, old) in enumerate(self._holders):
             new = _read(holder)
             if len(new) == len(old) and all(map(is_, chain(new, new.values()), chain(old, old.values()))):
-                continue
+                continue  # it has the identical keys and values
             self._holders[index] = holder, new
             for key in old | new:
                 before, after = old.get(key, _ABSENT), new.get(key, _ABSENT)
@@ -185,21 +213,27 @@ class GlobalsJournal:
                         before, _ = changes.pop()
                     changes.append((before, after))
                 elif not _is_internal(key):
-                    self._follow(after if type(after) is _Items else [after], is_patch=True)
+                    self._watch_reachable(after if type(after) is _Items else [after], is_patch=True)
 
-    def _add(self, holder: object) -> list[object]:
+    def _watch_holder(self, holder: object) -> list[object]:
         """Watch a holder, and return the values in it."""
         self._seen[id(holder)] = holder
         state = _read(holder)
         if state or isinstance(holder, _CONTAINERS):
             self._holders.append((holder, state))
         values = [value for key, value in state.items() if not _is_internal(key)]
-        return values[0] if values and type(values[0]) is _Items else values
+        if values and type(values[0]) is _Items:
+            return values[0]  # a sequence's only value holds all its items
+        return values
 
-    def _follow(self, values: Iterable[object], *, is_patch: bool = False) -> bool:
-        """Watch what these values lead to. The fakes and spies in a patch keep what they record."""
+    def _watch_reachable(self, values: Iterable[object], *, is_patch: bool = False) -> bool:
+        """Watch what these values lead to, and return whether all of it can be restored.
+
+        With `is_patch`, ordinary instances of classes from outside the plugin are not watched, so
+        that a test's fakes and spies keep what they record.
+        """
         pending: list[Any] = list(values)
-        is_complete = True
+        is_restorable = True
         while pending:
             value = pending.pop()
             cls = type(value)
@@ -211,36 +245,43 @@ class GlobalsJournal:
             elif issubclass(cls, _WRAPPERS):
                 pending += gc.get_referents(value)
             elif cls in (Random, count, _lru_cache_wrapper):
-                self._generators.append((value, value.getstate() if cls is Random else repr(value)))
+                start = value.getstate() if cls is Random else repr(value)
+                self._rewindables.append((value, start))
             elif issubclass(cls, (*_CONTAINERS, CellType)) or cls.__module__ in self.own_modules:
-                pending += [*self._add(value), _attributes(value)]
+                pending += [*self._watch_holder(value), _attributes(value)]
             elif is_patch or _is_stateless(value):
                 continue
             elif _is_plain(value):
-                pending += [*self._add(value), _attributes(value)]
+                pending += [*self._watch_holder(value), _attributes(value)]
             else:
-                is_complete = False
+                is_restorable = False
+                # The bytes of an array, such as NumPy's, are still restored if they are contiguous.
                 with suppress(TypeError, ValueError):
                     if hasattr(cls, "__array__"):
-                        self._add(memoryview(value).cast("B"))
-        return is_complete
+                        self._watch_holder(memoryview(value).cast("B"))
+        return is_restorable
 
     def _parts_of_definition(self, value: Any) -> list[object]:
+        """Return the values that a plugin's class or function holds. A class is also watched itself."""
         if value.__module__ not in self.own_modules:
             return []
         if isinstance(value, type):
-            return self._add(value)
+            return self._watch_holder(value)
         return [value.__closure__, value.__defaults__, value.__kwdefaults__, vars(value) or None]
 
 
 def _attributes(value: object) -> object:
+    """Return an object's `__dict__` without running its attribute hooks, or None if it has none."""
     return object.__getattribute__(value, "__dict__") if type(value).__dictoffset__ else None
 
 
 def _is_stateless(value: object) -> bool:
     if type(value) is BuiltinFunctionType:
+        # A bound method, such as `items.append`, has the state of its object.
         return isinstance(value.__self__, ModuleType | type | None)
-    return f"{type(value).__module__}.".startswith(_STATELESS) or hasattr(type(value), "__get__")
+    if f"{type(value).__module__}.".startswith(_STATELESS_MODULES):
+        return True
+    return hasattr(type(value), "__get__")  # a descriptor
 
 
 def _is_plain(root: object) -> bool:
@@ -254,7 +295,8 @@ def _is_plain(root: object) -> bool:
             continue
         seen.add(id(value))
         is_native = any(base.__flags__ & _IMMUTABLE_TYPE for base in cls.__mro__[:-1])
-        if is_native and not (issubclass(cls, (*_CONTAINERS, *_WRAPPERS, *_DATA)) or _is_stateless(value)):
+        is_opaque = is_native and not issubclass(cls, (*_CONTAINERS, *_WRAPPERS, *_NATIVE_DATA_TYPES))
+        if is_opaque and not _is_stateless(value):
             return False
         pending += gc.get_referents(value)
     return True

@@ -3,6 +3,16 @@
 Actions are considered newest first, because each may depend on earlier ones. An action is reversed on all the
 objects that it changed or not at all, so what it moved between them is never lost or duplicated. The only
 exceptions are objects of kinds declared with `undo="skip"`, and what the operator writes off.
+
+* A *row* is a `Change`: one object before and after. Its `before` is None for a creation, and its `after` for
+  a deletion. An action is passed around as the list of its rows.
+* An action that is not reversed *stays*, or is *kept*.
+* A *write-off* reverses an action except for a change that conflicts. The victim of a theft then gets the
+  loot back even though the thief has spent it.
+* A timer is an object with rows of its own. Its *target* is the object that it runs on.
+
+Planning writes nothing. It reverses rows on copies of the present objects, and the plan lists the copies that
+differ in the end.
 """
 
 from __future__ import annotations
@@ -171,7 +181,8 @@ def plan_undo(
 
     `ignored` are the undos and the undone actions, and `restores` the restores of areas that are in effect.
     """
-    relevant = filter(None, (_with_defaults(row, declarations) for row in changes if _can_be_undone(row)))
+    undoable = (_with_defaults(row, declarations) for row in changes if _can_be_undone(row))
+    relevant = (row for row in undoable if row is not None)
     actions = [list(rows) for _, rows in groupby(relevant, lambda row: row.action)]
     actions = [rows for rows in actions if not only_creates_avatar(_as_recorded(rows))]
     add_timer_targets(actions, past)
@@ -270,10 +281,12 @@ def _net_changes(rows: Sequence[Change]) -> list[Change]:
     """Join the consecutive changes that an action made to each object. Returns them newest first."""
     joined: list[Change] = []
     for row in sorted(rows, key=lambda row: (row.oid, row.position), reverse=True):
-        if joined and joined[-1].oid == row.oid and joined[-1].before == row.after:
-            joined[-1] = replace(joined[-1], before=row.before)
+        newer = joined[-1] if joined else None
+        if newer is not None and newer.oid == row.oid and newer.before == row.after:
+            joined[-1] = replace(newer, before=row.before)
         else:
             joined.append(row)
+    # An object that the action both created and deleted needs no reversal.
     return [row for row in joined if row.before is not None or row.after is not None]
 
 
@@ -294,6 +307,8 @@ class _Tracked:
 
 
 class _Planner:
+    """One run of `plan_undo`, which explains the arguments."""
+
     def __init__(
         self,
         past: Past,
@@ -311,13 +326,13 @@ class _Planner:
         self._unfinished = unfinished
         self._ignored = ignored
         self._restores = restores
-        self._restored: dict[int, list[Change]] = {}
+        self._restore_changes: dict[int, list[Change]] = {}
         """By entity, the changes that `restores` have made to it."""
-        self._oldest: dict[int, tuple[int, ...]] = {}
+        self._oldest_positions: dict[int, tuple[int, ...]] = {}
         """By object, the position of its oldest change among the actions."""
-        self._rollbacks: dict[int, tuple[int, ...]] = {}
-        """By object, the position of its latest change in a lower schema than the current one."""
-        self._tiles: dict[int, TileHistory] = {}
+        self._rollback_positions: dict[int, tuple[int, ...]] = {}
+        """By object, the position of its latest change in a lower schema than the current one, or ()."""
+        self._tile_histories: dict[int, TileHistory] = {}
         self._plan = Plan(declarations.masking, payments.actions)
         self._objects: dict[int, _Tracked] = {}
         self._undone: set[UUID] = set()
@@ -332,7 +347,8 @@ class _Planner:
         created = (row for rows in actions for row in rows if row.before is None)
         self._spawned = {row.oid for row in created if is_entity_state(fields_of(row.after))}
         for row in chain.from_iterable(actions):
-            self._oldest[row.oid] = min(row.position, self._oldest.get(row.oid, row.position))
+            oldest = self._oldest_positions.get(row.oid, row.position)
+            self._oldest_positions[row.oid] = min(row.position, oldest)
         for rows in newest_first(actions):
             self._consider(rows)
         return self._finish()
@@ -345,7 +361,10 @@ class _Planner:
             self._keep(kept)
             return
         left_alone = [row for row in rows if _object_of(row) in skipped]
-        while refusal := self._reverse(rows, reversible):
+        while True:
+            refusal = self._try_reverse(rows, reversible)
+            if refusal is None:
+                break
             if not (self._options.write_off and refusal.kept.can_write_off):
                 self._keep(refusal.kept)
                 return
@@ -380,6 +399,7 @@ class _Planner:
         return None
 
     def _kept_payment(self, rows: list[Change]) -> KeptAction | None:
+        """Return why a payment stays, or None if it may be reversed."""
         if not self._options.include_payments:
             return KeptAction(rows, "payment", "is a payment")
         # `on_refund` would take the goods a second time.
@@ -389,7 +409,7 @@ class _Planner:
 
     # --- reversing an action ---
 
-    def _reverse(self, action: list[Change], reversible: list[Change]) -> _Refusal | None:
+    def _try_reverse(self, action: list[Change], reversible: list[Change]) -> _Refusal | None:
         """Reverse these changes of an action, or else change nothing and return why."""
         rows = _net_changes(reversible)
         own = {row.oid for row in rows if row.after and is_own(row.before, self._options.user or row.user)}
@@ -397,13 +417,14 @@ class _Planner:
         rows.sort(key=lambda row: _object_of(row) in own)
         # These are copies, so that a conflict in one object leaves all of them as they were.
         updated = {row.oid: replace(self._track(row.oid, row.before or row.after)) for row in rows}
-        timers = {row.oid: target for row in (*rows, *reversible) if (target := _target_of(row))}
+        # `rows` lacks the timers that have no net change, such as spent ones, but their targets count too.
+        timer_targets = {row.oid: target for row in (*rows, *reversible) if (target := _target_of(row))}
         for row in rows:
             try:
                 if row.kind == TIMER:
                     self._reverse_timer(row, updated[row.oid])
                 else:
-                    self._reverse_object(row, updated[row.oid], timers)
+                    self._reverse_object(row, updated[row.oid], timer_targets)
             except Conflict as conflict:
                 reason = f"{title(row.after or row.before)} {conflict}"
                 kept = KeptAction(action, "conflict", reason, conflict.counters)
@@ -411,8 +432,8 @@ class _Planner:
         self._objects |= updated
         self._undone.add(action[0].action)
         self._timers_run.update(row.oid for row in rows if timer_of(row).get("method") == row.called)
-        for oid in timers.keys() & updated.keys():
-            self._track(timers[oid]).timers.add(oid)
+        for oid in timer_targets.keys() & updated.keys():
+            self._track(timer_targets[oid]).timers.add(oid)
         return None
 
     def _with_write_off(
@@ -422,9 +443,9 @@ class _Planner:
 
         It can if it is the user's own, if its tiles were rebuilt, or if the user's entity is gone already.
         """
-        holder = _object_of(row)
-        rest = _without_objects(reversible, [holder])
-        left = [each for each in reversible if _object_of(each) == holder]
+        conflicting_oid = _object_of(row)
+        rest = _without_objects(reversible, [conflicting_oid])
+        left = [each for each in reversible if _object_of(each) == conflicting_oid]
         if isinstance(conflict, TilesChanged) and row.after is not None:
             removed = (each for each in rest if each.after is None and each.oid not in self._spawned)
             if any(is_entity_state(fields_of(each.before)) for each in removed):
@@ -433,12 +454,13 @@ class _Planner:
             left = [rebuilt]
             if not is_bookkeeping(others):
                 rest.append(others)
-        elif holder not in own:
-            is_gone = holder in self._spawned and self._track(holder).state is None
+        elif conflicting_oid not in own:
+            is_gone = conflicting_oid in self._spawned and self._track(conflicting_oid).state is None
             if not is_gone:
                 return _Refusal(kept)
-        helps = any(each.kind != TIMER and not is_empty(each) for each in _without_objects(rest, own))
-        return _Refusal(replace(kept, is_forgivable=True, can_write_off=helps), rest, left)
+        changes_to_others = _without_objects(rest, own)
+        helps_others = any(each.kind != TIMER and not is_empty(each) for each in changes_to_others)
+        return _Refusal(replace(kept, is_forgivable=True, can_write_off=helps_others), rest, left)
 
     @staticmethod
     def _reverse_timer(row: Change, timer: _Tracked) -> None:
@@ -446,8 +468,11 @@ class _Planner:
             raise Conflict("has fired or was rescheduled")
         timer.state = fields_of(row.before)
 
-    def _reverse_object(self, row: Change, tracked: _Tracked, timers: dict[int, int]) -> None:
-        """`timers` maps the timers that the action changed to their objects."""
+    def _reverse_object(self, row: Change, tracked: _Tracked, timer_targets: dict[int, int]) -> None:
+        """Reverse a row in `tracked`, or raise Conflict.
+
+        `timer_targets` maps the timers that the action changed to their objects.
+        """
         schemas = {image.schema for image in (row.before, row.after, tracked.image) if image is not None}
         if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
@@ -460,15 +485,15 @@ class _Planner:
             tracked.state = reversed_tiles(tracked.state, after, before)
             return
         if is_entity_state(after or before):
-            self._check_entity(before, after)
+            self._check_spawn_or_removal(before, after)
             if after is None:
-                self._check_room(row)
+                self._check_tiles_free(row)
             elif self._restores and not is_avatar_state(after):
                 self._check_not_restored(row)
         elif row.kind in self._declarations.instance_kinds:
             self._check_owner(before, after)
-        rules = self._rules(row.kind, has_timer=row.oid in timers.values())
-        later_timers = self._timers_set_after(row, tracked.timers - timers.keys())
+        rules = self._rules(row.kind, has_timer=row.oid in timer_targets.values())
+        later_timers = self._timers_set_after(row, tracked.timers - timer_targets.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
         timer_keys = with_timers({}, later_timers) or {}  # they were added only to detect conflicts
         if state:
@@ -495,27 +520,31 @@ class _Planner:
         tracked.before_payments = states
 
     def _was_rolled_back_since(self, row: Change) -> bool:
-        """Whether an object has left its schema downwards, after which that number can mean another unit."""
-        if row.oid not in self._rollbacks:
-            oldest = self._oldest.get(row.oid, row.position)
+        """Whether the object was stored in a lower schema after this row.
+
+        A later version can reuse the row's schema number for another migration, such as to another unit.
+        """
+        if row.oid not in self._rollback_positions:
+            oldest = self._oldest_positions.get(row.oid, row.position)
             later = takewhile(lambda each: each.position > oldest, self._past.changes(row.oid))
             schema = self._declarations.schema(row.kind) or 0
             lowered = (each.position for each in later if each.after and each.after.schema < schema)
-            self._rollbacks[row.oid] = next(lowered, ())
-        return self._rollbacks[row.oid] > row.position
+            self._rollback_positions[row.oid] = next(lowered, ())
+        return self._rollback_positions[row.oid] > row.position
 
     def _tile_history(self, row: Change) -> TileHistory:
-        if row.oid not in self._tiles:
-            self._tiles[row.oid] = TileHistory(
+        if row.oid not in self._tile_histories:
+            chunk = fields_of(row.after or row.before) or {}
+            self._tile_histories[row.oid] = TileHistory(
                 self._past,
                 row.oid,
-                self._declarations.has_floors(row.kind, (fields_of(row.after or row.before) or {})["place"]),
+                self._declarations.has_floors(row.kind, chunk["place"]),
                 is_undone=lambda action: action in self._undone or action in self._ignored,
                 exists=lambda entity: self._track(entity).state is not None,
             )
-        return self._tiles[row.oid]
+        return self._tile_histories[row.oid]
 
-    def _check_room(self, removal: Change) -> None:
+    def _check_tiles_free(self, removal: Change) -> None:
         """Check the tiles of an entity whose zone has freed them, in an action apart from its removal."""
         for report in self._past.reports_of(removal):
             try:
@@ -524,12 +553,15 @@ class _Planner:
                 raise Conflict(f"cannot return, because its chunk {conflict}") from None
 
     def _check_not_restored(self, row: Change) -> None:
-        """A counter that the restore of an area has refilled would be refunded a second time."""
-        if row.oid not in self._restored:
-            self._restored[row.oid] = [
+        """Raise Conflict if the restore of an area has since changed any of the same fields.
+
+        A counter that the restore has refilled would be refunded a second time.
+        """
+        if row.oid not in self._restore_changes:
+            self._restore_changes[row.oid] = [
                 each for each in self._past.changes(row.oid) if each.action in self._restores
             ]
-        for later in self._restored[row.oid]:
+        for later in self._restore_changes[row.oid]:
             if later.position > row.position and _changed_fields(later) & _changed_fields(row):
                 raise Conflict(
                     f"was restored with its area; `cs-cluster undo --action {later.action}` reverts that"
@@ -543,7 +575,7 @@ class _Planner:
         if self._past.image(parse_oid(former_owner)) is None:
             raise Conflict("would return to a deleted user, and be deleted too")
 
-    def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
+    def _check_spawn_or_removal(self, before: Fields | None, after: Fields | None) -> None:
         if before is not None and after is not None:
             return
         fields = after or before or {}
@@ -568,9 +600,10 @@ class _Planner:
             tracked.image = tracked.image or former
             return tracked
         current = self._past.image(oid)
-        tracked = self._objects[oid] = _Tracked(
-            current or former, self._fields(current), self._fields(current)
+        tracked = _Tracked(
+            image=current or former, present=self._fields(current), state=self._fields(current)
         )
+        self._objects[oid] = tracked
         if tracked.image is not None and tracked.image.kind == TIMER:
             for change in self._past.changes(oid):
                 # A timer that just repeats says nothing about the fields of its object.
@@ -587,6 +620,7 @@ class _Planner:
         state = self._fields(payment.before)
         rules = self._rules(payment.kind)
         for row in self._payments.withdrawn.get((payment.oid, payment.action), ()):
+            # The creation of a named object with only its defaults becomes an empty change.
             row = _with_defaults(row, self._declarations) or replace(row, before=row.after)
             with suppress(Conflict):  # that undo took from the payment, or the history has a gap
                 state = reversed_in(state, self._fields(row.after), self._fields(row.before), rules)
@@ -610,17 +644,22 @@ class _Planner:
         changed = {oid for oid, tracked in self._objects.items() if tracked.state != tracked.present}
         for tracked in list(self._objects.values()):
             changed -= self._repeating_timers(tracked, changed)
-        for oid, tracked in list(self._objects.items()):
-            has_timer = tracked.present is not None and not tracked.timers.isdisjoint(changed)
-            if tracked.image is not None and (oid in changed or has_timer):
-                rules = self._rules(tracked.image.kind, has_timer=has_timer)
-                timers = (self._track(timer).present for timer in sorted(tracked.timers))
-                names = tuple(timer["name"] for timer in timers if timer)
-                self._plan.objects.append(
-                    ObjectUndo(
-                        tracked.image, tracked.present, tracked.state, rules, names, self._entity_of(oid)
-                    )
-                )
+        for oid, tracked in list(self._objects.items()):  # a copy, because `_track` adds objects
+            if tracked.image is None:
+                continue
+            has_changed_timer = tracked.present is not None and not tracked.timers.isdisjoint(changed)
+            if oid not in changed and not has_changed_timer:
+                continue
+            timers = (self._track(timer).present for timer in sorted(tracked.timers))
+            undo = ObjectUndo(
+                image=tracked.image,
+                before=tracked.present,
+                after=tracked.state,
+                rules=self._rules(tracked.image.kind, has_timer=has_changed_timer),
+                timers=tuple(timer["name"] for timer in timers if timer),
+                entity=self._entity_of(oid),
+            )
+            self._plan.objects.append(undo)
         self._plan.remaining += [
             f"The timer {timer['name']} is restored and runs again, because the action that set it stays."
             for oid in sorted(self._timers_run & changed)
@@ -631,6 +670,7 @@ class _Planner:
         return self._plan
 
     def _entity_of(self, oid: int) -> int:
+        """Return the ID of the entity that an object is, or whose timer it is, or else 0."""
         image = self._track(oid).image
         fields = fields_of(image) or {}
         if image is not None and image.kind == TIMER:
@@ -647,13 +687,13 @@ class _Planner:
             return set()
         if other_differences(target.present, target.state, self._rules(target.image.kind)):
             return set()
-        return {
-            oid
-            for first in timers.keys() & self._timers_run
-            for last, cancelled in timers.items()
-            if first != last and is_same_call(timers[first].state, cancelled.present)
-            for oid in (first, last)
-        }
+        repeating: set[int] = set()
+        for first in timers.keys() & self._timers_run:
+            restored = timers[first]
+            for last, cancelled in timers.items():
+                if first != last and is_same_call(restored.state, cancelled.present):
+                    repeating.update((first, last))
+        return repeating
 
 
 def transient_notes(declarations: Declarations, kinds: Collection[str]) -> list[str]:
@@ -683,6 +723,7 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
     An object and its timers are undone as a unit. The empty change holds the state of the object at that
     time, so later changes of it can be detected.
     """
+    # By target, each change of one of its timers, with the rows of the action that made it.
     timers_by_target: dict[int, list[tuple[Change, list[Change]]]] = {}
     for rows in actions:
         by_target = {target: row for row in rows if (target := _target_of(row))}

@@ -3,6 +3,15 @@
 Each player takes their seat once, and the match starts when all have. A late join can create an ended room
 again, but never fills it.
 
+* A *record* is the object that holds a player's rating and current search (see `record`).
+* A *seat* is *settled* with one of three outcomes: "finished" and "forfeit" are rated, and "aborted" is not.
+* A disconnected player is *away*, and forfeits after `MatchRules.away_s`.
+* After a long outage, players are *excused* until they return. If an excused player misses the deadline, the
+  match is aborted instead.
+
+`places` is empty unless the match has started. A team's place is 0 while it plays, so `places.count(0)` is
+both the number of teams that still play and the last free place.
+
 Invariant: a seat is settled once, in the transaction that sends its outcome to the player's record.
 """
 
@@ -22,6 +31,7 @@ CLOSE_DELAY_S: Final = 10.0
 PROBE_INTERVAL_S: Final = 60.0
 """How often a record checks its room, which an operator or a recovery can delete."""
 LONG_OUTAGE_S: Final = 120.0
+"""The downtime from which players are excused."""
 RETURN_S: Final = 20.0
 """After an outage, a player who still appears to be connected after this long has returned."""
 FORMER_DOWNTIME_ORIGIN: Final = 1e11
@@ -101,7 +111,7 @@ class RankedMatch(RoomObject):
     ranked_owes_end: bool = False  # whether `end_match` has yet to succeed
     ranked_forfeits: list[str] = []  # member keys
     ranked_excused: list[str] = []  # the players who have not returned from a long outage
-    ranked_downtime: float = 0.0  # since the last check that found nobody away, or excused them
+    ranked_downtime: float = 0.0  # seconds, since the last check that found nobody away, or excused them
 
     # --- for the game ---
 
@@ -142,7 +152,8 @@ class RankedMatch(RoomObject):
             )
         losers = {number for number in (team, *tied) if not self.places[number]}
         if self.phase == "playing" and losers:
-            self.places = self._places_with(losers, self.places.count(0) - len(losers) + 1)
+            teams_ahead = self.places.count(0) - len(losers)
+            self.places = self._places_with(losers, teams_ahead + 1)
             if self.places.count(0) < 2:
                 self.finish(ctx)
             self._check_attendance_soon(ctx)  # rates them, once for all eliminations of this handler
@@ -157,7 +168,11 @@ class RankedMatch(RoomObject):
         ctx.timer("ranked").set(self._close_match, after_s=START_TIMEOUT_S, requeue=True)
 
     def _require_start(self, ctx: Context, member: Member | None = None) -> None:
-        """Refuse before the start. With `member`, it precedes a client's call, which shows their return."""
+        """Raise `Refused` before the start.
+
+        This also runs before each method that a client calls, with the caller as `member`. Such a call proves
+        that an excused player has returned.
+        """
         if self.phase == "starting":
             raise Refused("not_started", "the match has not started yet")
         if member is None:
@@ -202,7 +217,10 @@ class RankedMatch(RoomObject):
         return True
 
     def _rate_early_leavers(self, ctx: Context) -> None:
-        """Rate each as the loser of a duel with an equal, because the other seats may never be taken."""
+        """Rate the seated players who have left before the start, and give them the last place.
+
+        Each counts as the loser of a duel with an equal, because the other seats may never be taken.
+        """
         for key in self.ranked_leavers:
             seat = self.ranked_seats.get(key)
             if seat is None or key not in self.ranked_unsettled:
@@ -213,7 +231,10 @@ class RankedMatch(RoomObject):
             self._settle_seat(ctx, key, "forfeit", self.RULES.teams, change, sigma)
 
     def _begin_match(self, ctx: Context) -> bool:
-        """Return whether to skip the game's `on_start`, because it is late and the match was aborted."""
+        """Start playing, and tell the players' records.
+
+        Returns whether to skip the game's `on_start`, because it is late and the match was aborted.
+        """
         if self.phase == "starting":
             self.phase = "playing"
             self.places = [0] * len(self._lineup())
@@ -228,7 +249,11 @@ class RankedMatch(RoomObject):
     # --- forfeits ---
 
     def _note_leave(self, ctx: Context, member: Member) -> bool:
-        """Return whether to skip the game's `on_leave`, which could close the room without a rating."""
+        """Have a player who leaves rated.
+
+        Returns whether to skip the game's `on_leave`. Before the start, that handler could close the room
+        without a rating.
+        """
         if self.phase == "starting" and member.online and member.key not in self.ranked_leavers:
             self.ranked_leavers[member.key] = member.user
             self.ranked_unsettled[member.key] = _board_profile(member)
@@ -247,7 +272,9 @@ class RankedMatch(RoomObject):
 
         The server adds each outage to `ranked_downtime`, because that is the `DOWNTIME_FIELD`.
         """
-        if remainder(self.ranked_downtime, FORMER_DOWNTIME_ORIGIN) >= LONG_OUTAGE_S:
+        # The remainder removes the origin from a value that has it, and leaves any other value as it is.
+        downtime_s = remainder(self.ranked_downtime, FORMER_DOWNTIME_ORIGIN)
+        if downtime_s >= LONG_OUTAGE_S:
             self.ranked_excused = list(self.ranked_unsettled)
             ctx.timer("ranked-return").set(self._end_excuses, after_s=RETURN_S)
         elif self.away:
@@ -255,6 +282,7 @@ class RankedMatch(RoomObject):
         self.ranked_downtime = 0.0
 
     def _end_excuses(self, ctx: Context) -> None:
+        """Stop excusing the players who are connected `RETURN_S` after an outage."""
         self.ranked_excused = [key for key in self.ranked_excused if key in self.away]
 
     def _check_attendance_soon(self, ctx: Context, member: Member | None = None) -> None:
@@ -266,12 +294,14 @@ class RankedMatch(RoomObject):
         """Rate eliminations and due forfeits, and return whether `search` has a seat here."""
         if self.phase == "playing":
             self._forfeit_absent(ctx)
+            next_deadline = min(self.away.values(), default=inf)
             if self.places.count(0) < 2:
                 self._rate_remaining(ctx, [0] * len(self.places))
-            elif min(self.away.values(), default=inf) <= ctx.now:
-                self._close_match(ctx)  # the player is excused
+            elif next_deadline <= ctx.now:
+                # A player has missed the deadline without forfeiting, and so is excused. Abort the match.
+                self._close_match(ctx)
             elif self.away:
-                ctx.timer("ranked").set(self._check_attendance, at=min(self.away.values()))
+                ctx.timer("ranked").set(self._check_attendance, at=next_deadline)
             else:
                 ctx.timer("ranked").cancel()
         elif search:  # a record's probe, which also replaces a timer that an earlier release has lost
@@ -301,6 +331,7 @@ class RankedMatch(RoomObject):
                 absent.setdefault(self.ranked_seats[key]["team"], []).append(key)
             else:  # the clock may have been set back during an upgrade, when empty rooms do not pause
                 self.away[key] = min(self.away[key], ctx.now + self.RULES.away_s)
+        # A player who forfeits is rated as if their team had come last, even if their teammates play on.
         last_free_place = self.places.count(0)
         rated_together = [[team] for team in absent]
         if len(absent) > MAX_SEPARATE_FORFEITS:
@@ -318,43 +349,54 @@ class RankedMatch(RoomObject):
     # --- the result ---
 
     def _places_with(self, teams: Container[int], place: int) -> list[int]:
+        """Return a copy of `places` in which these teams have this place."""
         return [place if team in teams else former for team, former in enumerate(self.places)]
 
     def _rate_remaining(self, ctx: Context, scores: Sequence[float]) -> None:
+        """End the match: place the teams that still play by `scores`, rate them, and offer a rematch."""
         # Eliminated teams rank below the others whatever their scores, and keep the places that they have.
         places = places_of([-inf if self.places[team] else score for team, score in enumerate(scores)])
         self.phase = "over"
         self.places = [self.places[team] or place for team, place in enumerate(places)]
         self._rate_placed(ctx)
-        if type(self).end_match is not RankedMatch.end_match:
+        overrides_end_match = type(self).end_match is not RankedMatch.end_match
+        if overrides_end_match:
             self._request_end(ctx)
         seats = self.ranked_seats
         present = [(member, seats[member.key]) for member in ctx.room().members() if member.key in seats]
-        is_draining = ctx._drain_refusal(self.named.partition(":")[0]) is not None
+        room_kind = self.named.partition(":")[0]
+        is_draining = ctx._drain_refusal(room_kind) is not None
         if len(present) == len(seats) and not self.ranked_forfeits and not is_draining:
             self.RULES.offer_rematch(ctx, self.queue, present)
         ctx.timer("ranked").set(self._close_match, after_s=CLOSE_DELAY_S)
 
     def _request_end(self, ctx: Context) -> None:
+        """Run the game's `end_match` in its own transaction, whose failure cannot roll back the ratings."""
         self.ranked_owes_end = True
         ctx.call(self, self._run_end_match, then=self._note_end)
 
     def _run_end_match(self, ctx: Context) -> None:
-        """If this fails, closing the room repeats it. A parked call would find no members."""
+        """Call the game's `end_match` if it is still owed.
+
+        If it fails, closing the room repeats it. The call has a `then` so that it is not parked, because a
+        parked call would find no members.
+        """
         if self.ranked_owes_end:
             self.ranked_owes_end = False
             self.end_match(ctx)
 
     def _note_end(self, ctx: Context, result: Result) -> None:
+        """Treat a refusal by `end_match` as final. Any other failure leaves it owed."""
         if result.error == "refused":
             self.ranked_owes_end = False
 
     def _rate_placed(self, ctx: Context) -> None:
+        """Rate the unsettled players whose teams have a place."""
         if keys := [key for key in self.ranked_unsettled if self.places[self.ranked_seats[key]["team"]]]:
             self._rate_players(ctx, keys, self.places, "finished")
 
     def _rate_players(self, ctx: Context, keys: list[str], places: list[int], outcome: str) -> None:
-        """Teams that are still playing have the place 0, so they count as better."""
+        """Rate these members as if the match had ended with `places`, in which 0 (still playing) is best."""
         lineup = self._lineup()
         changes = self.RULES.model.rate(self._skills(), places)
         for key in keys:
@@ -365,7 +407,8 @@ class RankedMatch(RoomObject):
     def _settle_seat(
         self, ctx: Context, key: str, outcome: str, place: int, change: float, sigma: float
     ) -> None:
-        rated = Rated(place=place, change=change, sigma=sigma, profile=self.ranked_unsettled.pop(key))
+        profile = self.ranked_unsettled.pop(key)
+        rated = Rated(place=place, change=change, sigma=sigma, profile=profile)
         self.away.pop(key, None)
         self._call_record(ctx, key, self.RULES.settle, outcome=outcome, rated=rated)
 
@@ -374,6 +417,7 @@ class RankedMatch(RoomObject):
         ctx.room().close()
 
     def _release_unrated(self, ctx: Context, requeue: bool = False) -> None:
+        """Settle the remaining seats as aborted. `requeue` asks their records to search again."""
         self._run_end_match(ctx)
         for key in self.ranked_seats:
             if key in self.ranked_unsettled:
@@ -412,7 +456,10 @@ MATCH_HOOKS: Final[dict[str, Callable[..., bool | None]]] = {
     "on_leave": RankedMatch._note_leave,
     "on_end": RankedMatch._release_unrated,
 }
-"""What runs before each of the game's lifecycle handlers."""
+"""What runs before each of the game's lifecycle handlers. Returning True skips the game's handler.
+
+Each must be idempotent; see `run_before`.
+"""
 
 
 def _board_profile(member: Member) -> dict[str, str]:

@@ -5,6 +5,18 @@ often it was cleared; it rejects a score whose standing belongs to an earlier ep
 
 The standings of earlier releases forgot a row when the next season began. On a board from such a release (one
 that is not `tracked`), a row whose key is unknown is found by scanning the pages.
+
+The timer "end" takes the board of a season through these stages (see `_end_season`):
+
+1. *Open*: scores count. After the season, the board waits for `GRACE_S` or, if that is longer, for the
+   *review*, in which cheaters can be removed. With prizes, it also waits for scores that have failed.
+2. *Closed*: no further score counts, and the prizes are paid in batches.
+3. *Expired*: the following season has ended too, so the pages and then the board are deleted.
+
+A board that outlasts the following season, because its prizes still wait, is *overdue*.
+
+A `season` is the Unix time at which it began. An argument named `place` is a row's key, not its rank.
+`order` defines keys, *cancelled* keys and *strays*, and `parts.ordering` defines `sent_at`.
 """
 
 from __future__ import annotations
@@ -36,6 +48,7 @@ UNKNOWN_EPOCH: Final = -1
 REVIEW_POLL_INTERVAL_S: Final = 3600.0
 """How often a board under review checks whether a reload has shortened the review."""
 CHECK_INTERVAL_S: Final = 10.0
+"""The time between two searches for failed scores."""
 CLEAN_CHECKS: Final = 2
 """Prizes wait until `CLEAN_CHECKS` searches in a row have found no failed score. A single search
 would miss a score that is on its way from its standing to the board."""
@@ -149,9 +162,8 @@ class Boards(Part):
 
         The moves and removals of a row have the same result in any order. `score` is the player's total, and
         `given` the score that was submitted. `has_then` marks a call that a release before 0.6.0 has stored.
-
-        The last item of a key, as in `place[2]`, is the player's name.
         """
+        player = place[2]
         was_just_created = not me.season
         if was_just_created and season < self.season(ctx, previous=True):
             ctx.objects.delete(me)  # the board has expired, and a new one would pay prizes again
@@ -159,7 +171,7 @@ class Boards(Part):
         if epoch != me.epoch:  # the board was cleared, so the total may include scores that no longer count
             if not has_then:  # otherwise `Ranking._on_moved` starts over
                 submitted = {"given": given, "shown": shown, "picture": picture, "sent_at": sent_at}
-                self._start_over(ctx, me, place[2], season=season, epoch=epoch, **submitted)
+                self._start_over(ctx, me, player, season=season, epoch=epoch, **submitted)
             return me.epoch
         order = self._order(ctx, me)
         if me.is_closed():
@@ -169,9 +181,9 @@ class Boards(Part):
             if order.is_cancelled(place) or order.strays([former]):
                 self._remove_row(ctx, me, former)
             return epoch
-        self.stamps.refresh_profile(ctx, sent_at, place[2])
+        self.stamps.refresh_profile(ctx, sent_at, player)
         if self._is_blank(me):
-            me.tracked = True
+            me.tracked = True  # it has no rows from an earlier release
             me.timer_level = int(ctx.level)
         if self._seasons is not None and not me.season:
             me.season = season
@@ -188,13 +200,14 @@ class Boards(Part):
         """Remove a player's row. For the arguments, see `_resolve_key`."""
         order = self._order(ctx, me)
         key = self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase)
+        player = place[2]
         if key is not None:
             was_found = self._remove_row(ctx, me, key)
             # A move that has not arrived leaves the player's former row behind. An erasure cannot wait for
             # that move, and a closed board ignores it, so both search for that row by name.
             has_missed_move = me.is_closed() and not was_found
             must_search = erase or has_missed_move
-            if must_search and order.may_have_strays(key[2]):
+            if must_search and order.may_have_strays(player):
                 ctx.call(
                     me,
                     self.drop,
@@ -205,7 +218,7 @@ class Boards(Part):
                     erase=True,
                 )
         if not me.tracked:
-            order.replace_stale_keys(place[2])
+            order.replace_stale_keys(player)
         self._delete_if_blank(ctx, me)
 
     @part.internal("erase-overdue")
@@ -250,7 +263,8 @@ class Boards(Part):
             ctx, me, self.set_profile, epoch, place, scan, shown=shown, picture=picture, sent_at=sent_at
         )
         if key is not None:
-            is_latest = self.stamps.accept(ctx, sent_at, profile_of(key[2]))
+            player = key[2]
+            is_latest = self.stamps.accept(ctx, sent_at, profile_of(player))
             if is_latest:
                 self._order(ctx, me).set_profile(key, shown, picture)
         self._delete_if_blank(ctx, me)
@@ -269,26 +283,28 @@ class Boards(Part):
 
         `scan` is the number of pages, from the top, that may have the row. They are scanned from the last to
         the first, so that a page that is deleted meanwhile hides none. If pages remain, `handler` is called
-        again for them.
+        again for them, and this call returns None.
         """
         if epoch == board.epoch:
             return place
+        player = place[2]
         order = self._order(ctx, board)
         is_overdue = 0 < board.season < self.season(ctx, previous=True)  # standings keep only two seasons
-        are_keys_known = board.tracked and not is_overdue and not order.may_have_strays(place[2])
+        are_keys_known = board.tracked and not is_overdue and not order.may_have_strays(player)
         if are_keys_known:
             return None  # the standing would have sent the key of any row
         stop = min(scan, len(board.pages))
         # A batch starts at a multiple of SCAN_PAGES, so the scan meets each multiple of PAUSE_AFTER_PAGES.
         start = max(0, stop - 1) // SCAN_PAGES * SCAN_PAGES
-        key = order.search(place[2], range(start, stop))
-        if key is None and start:
-            arguments |= {"epoch": epoch, "place": place, "scan": start}
-            if start % PAUSE_AFTER_PAGES:
-                ctx.call(board, handler, **arguments)
-            else:
-                ctx.timer(f"scan-{ctx.random.getrandbits(64):x}").set(handler, after_s=0, **arguments)
-        return key
+        key = order.search(player, range(start, stop))
+        if key is not None or start == 0:
+            return key
+        arguments |= {"epoch": epoch, "place": place, "scan": start}
+        if start % PAUSE_AFTER_PAGES == 0:
+            ctx.timer(f"scan-{ctx.random.getrandbits(64):x}").set(handler, after_s=0, **arguments)
+        else:
+            ctx.call(board, handler, **arguments)
+        return None
 
     @part.internal("read", create=True)
     def read(self, ctx: Context, me: Board, after: int, count: int, place: Key | None = None) -> RankingRows:
@@ -326,6 +342,7 @@ class Boards(Part):
 
     def _delete_if_blank(self, ctx: Context, board: Board) -> None:
         """Delete a board that holds nothing, such as one that exists only because it was called."""
+        # A late move must still find its key cancelled. For `kept_until`, see `retain`.
         if self._is_blank(board) and not board.cancelled and ctx.now >= board.kept_until:
             ctx.objects.delete(board)
 
@@ -336,7 +353,7 @@ class Boards(Part):
         # A board that has paid without storing `prizes` would pay again if `winners` was raised since.
         has_paid_in_earlier_release = board.is_closed() and board.prizes < 0
         if self._seasons is not None and board.season and not has_paid_in_earlier_release:
-            due = self._seasons.end(board.season) + GRACE_S - self._lead_s(board)
+            due = self._seasons.end(board.season) + GRACE_S - self._search_lead_s(board)
             ctx.timer("end").set(self._end_season, at=due)
         if board.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
@@ -352,7 +369,7 @@ class Boards(Part):
         timer = ctx.timer("end")
         expires = self._expiry_time(me)
         if not me.is_closed():
-            due = self._prize_time(me) - self._lead_s(me)
+            due = self._prize_time(me) - self._search_lead_s(me)
             if ctx.now < due:
                 timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
                 return
@@ -376,6 +393,7 @@ class Boards(Part):
             self._discard_rows(ctx, me)
 
     def _search_failed_scores(self, ctx: Context, board: Board) -> None:
+        """Search for the failed calls that carry a score of this season. `_on_checked` gets their number."""
         assert self._seasons is not None
         steps = {**self._score_steps(), self.move: "season"}
         end = self._seasons.end(board.season)
@@ -383,7 +401,7 @@ class Boards(Part):
             steps, board.season, end, then=self._on_checked, clean_checks=board.clean_checks
         )
 
-    def _lead_s(self, board: Board) -> float:
+    def _search_lead_s(self, board: Board) -> float:
         """Return how long before the prizes the next search is due, so that they are paid on time."""
         if not self.awaits_scores:
             return 0.0
@@ -391,6 +409,7 @@ class Boards(Part):
 
     @part.internal("scores-checked")
     def _on_checked(self, ctx: Context, me: Board, result: Result, clean_checks: int) -> None:
+        """Count a search for failed scores. `clean_checks` is the board's count when the search began."""
         has_failed_scores = not result.ok or result["failed"] > 0
         if has_failed_scores and not me.has_failed_scores:
             text = "prizes wait for scores that have failed; see `cs-cluster parked list`"
@@ -398,6 +417,7 @@ class Boards(Part):
         had_failed_scores = me.has_failed_scores
         me.has_failed_scores = has_failed_scores
         me.clean_checks = 0 if has_failed_scores else clean_checks + 1
+        # After a failure the prizes are behind schedule, so `_end_season` would search again without a pause.
         if has_failed_scores or had_failed_scores:
             ctx.timer("end").set(self._end_season, after_s=CHECK_INTERVAL_S)
         else:
@@ -416,6 +436,7 @@ class Boards(Part):
         board.paid += BATCH_SIZE  # after the last batch, it can exceed `prizes`
 
     def _prize_time(self, board: Board) -> float:
+        """Return when the prizes are due, unless failed scores delay them."""
         assert self._seasons is not None
         review_end = self._seasons.end(board.season) + max(GRACE_S, self._review_s)
         return min(review_end, self._expiry_time(board))
@@ -438,11 +459,13 @@ class Boards(Part):
         me.epoch += 1
         me.cleared_at = sent_at
         if not self._has_sums:  # a sum changes with each score, and includes those from before the clear
+            # If this call was parked, scores that were sent after it are on the board, and must survive.
             me.is_restoring = is_late(ctx, sent_at)
             self._forget_scores(ctx, me.season, me.epoch)
         self._discard_rows(ctx, me)
 
     def _discard_rows(self, ctx: Context, board: Board) -> None:
+        """Empty the board at once, and leave the deletion of its pages to `_sweep`."""
         board.unused = [*board.unused, *board.pages]
         board.pages = []
         board.counts = []
@@ -453,13 +476,13 @@ class Boards(Part):
     @part.internal("sweep")
     def _sweep(self, ctx: Context, me: Board) -> None:
         """Delete unused pages in batches, and finally the board itself if its season is over."""
-        count = BATCH_SIZE
+        pages_to_delete = BATCH_SIZE
         if me.is_restoring and me.unused and not me.is_closed():
             has_rows_left = self._restore_rows(ctx, me)
-            count = 0 if has_rows_left else 1  # a page is deleted only after its rows are restored
-        for page in me.unused[:count]:
+            pages_to_delete = 0 if has_rows_left else 1  # a page is deleted only after its rows are restored
+        for page in me.unused[:pages_to_delete]:
             ctx.objects.delete(page)
-        me.unused = me.unused[count:]
+        me.unused = me.unused[pages_to_delete:]
         if me.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
         elif me.is_closed() and ctx.now >= self._expiry_time(me):  # the sweep of a `clear` can be late
