@@ -516,23 +516,28 @@ class ClientProtocol(asyncio.Protocol):
     def check_deadlines(self, now: float) -> None:
         """Handle the deadlines that have passed, and schedule the next check."""
         if now + STEP_S < self._next_check:
-            return
+            return  # `Deadlines` cannot cancel, so it also reports a deadline that has been replaced
         if self.machine.is_closed:
-            if now >= self._abort_at and self._deferred_close is not None:
+            if now < self._abort_at:
+                if self._abort_at < inf:
+                    self._check_at(self._abort_at)
+            elif self._deferred_close is not None:
+                # The client's window has stayed full. Close without the messages that it holds back.
                 self.close(self._deferred_close)
-            elif now >= self._abort_at:
-                self._transport.abort()
-            elif self._abort_at < inf:
-                self._check_at(self._abort_at)
+            else:
+                self._transport.abort()  # the client has not closed its side within CLOSE_TIMEOUT_S
             return
         binding = self.binding
+        # While the gateway has paused reading, a partial message or silence is not the client's fault.
+        partial_since = self._framer.pending_since if self._reading else None
+        must_answer_pings = self._reading and self._framer.is_websocket
         effects, next_check = self.machine.check_deadlines(
             self._gateway.context,
             now,
-            unfinished=self._framer.pending_since if self._reading else None,
+            unfinished=partial_since,
             oldest=binding.oldest_since if binding is not None else inf,
             sent=self.writer.sent_at,
-            received=self.received_at if self._reading and self._framer.is_websocket else None,
+            received=self.received_at if must_answer_pings else None,
             refusal=self._framer.unfinished,
             is_served=self._gateway.is_served(binding, now),
         )

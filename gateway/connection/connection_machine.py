@@ -536,56 +536,70 @@ class ConnectionMachine:
         the last read, if the client must answer pings. `is_served`: whether its group has a worker.
         """
         limits = context.limits
-        keepalive_s = context.keepalive_ms / 1000
-        is_logging_in = self.state is ConnectionState.LOGGING_IN and oldest != inf
+        has_request = oldest != inf
+
+        # A login that is queued at a worker does not time out: another gateway could only queue it again.
+        is_logging_in = self.state is ConnectionState.LOGGING_IN and has_request
         if is_logging_in and is_served and not self.is_draining:
-            # The login is queued at the worker, and another gateway could only queue it again.
             self._login_served_at = now
             waited_s = now - oldest
             self._has_login_waited = waited_s >= CLOSE_GRACE_S
             if self._greeting.line and not self._is_in_line and waited_s >= IN_LINE_AFTER_S:
                 self._is_in_line = True
-                sent = -inf  # the client must learn now that keepalives become rare
-        if not self._has_sent_close:
-            oldest = max(oldest, self._login_served_at)  # also for the calls behind the login
-        is_in_line = is_logging_in and self._is_in_line
-        if is_in_line:
-            keepalive_s = min(keepalive_s, IN_LINE_KEEPALIVE_S)
-        elif unfinished is not None or context.workers_may_pause or self._awaits_reply(now, oldest):
-            keepalive_s = min(keepalive_s, self.waiting_s)
-        next_check = sent + keepalive_s
-        if self._has_sent_close and self._final_close is not None and now - oldest >= CLOSE_GRACE_S:
+                sent = -inf  # forces a keepalive: the client must learn now that they become rare
+        # The time in that queue counts neither for the login nor for the calls behind it.
+        waiting_since = oldest if self._has_sent_close else max(oldest, self._login_served_at)
+
+        # After a client's close frame, its remaining replies have only a grace period.
+        if self._has_sent_close and self._final_close is not None and now - waiting_since >= CLOSE_GRACE_S:
             self._close(self._final_close)
             return self._out.take(), inf
         if self.state is _CLOSED:
             return [], inf
-        if now >= next_check:
+
+        # Keepalives are more frequent while the client waits, so that it does not give up.
+        keepalive_s = context.keepalive_ms / 1000
+        is_in_line = is_logging_in and self._is_in_line
+        if is_in_line:
+            keepalive_s = min(keepalive_s, IN_LINE_KEEPALIVE_S)
+        elif unfinished is not None or context.workers_may_pause or self._awaits_reply(now, waiting_since):
+            keepalive_s = min(keepalive_s, self.waiting_s)
+        keepalive_at = sent + keepalive_s
+        if now >= keepalive_at:
             if self.encoding is not None:
                 self._out.add(SendKeepalive(is_in_line))
-            next_check = now + keepalive_s
+            keepalive_at = now + keepalive_s
+
+        # Each timeout below acts if it has passed, and can only make the next check earlier.
+        next_check = keepalive_at
         if received is not None:
-            next_check = min(next_check, self._check_silence(received, now, context.keepalive_ms / 1000))
-        if self.state in (ConnectionState.DETECTING, ConnectionState.OPEN) and oldest == inf:
+            silence_check_at = self._check_silence(received, now, context.keepalive_ms / 1000)
+            next_check = min(next_check, silence_check_at)
+
+        if self.state in (ConnectionState.DETECTING, ConnectionState.OPEN) and not has_request:
             login_by = self._open_since + limits.login_ms / 1000
             if now >= login_by:
                 self._time_out(f"no login within {limits.login_ms} ms", refusal)
             next_check = min(next_check, login_by)
-        if self.state is ConnectionState.HTTP and unfinished is None and oldest == inf:
+
+        if self.state is ConnectionState.HTTP and unfinished is None and not has_request:
             idle_since = sent if self.is_answering else max(sent, self._open_since)
             if now - idle_since >= HTTP_IDLE_S:
                 self._close(CloseConnection(CloseCode.NORMAL, "", send_goodbye=False))
             next_check = min(next_check, idle_since + HTTP_IDLE_S)
+
         if unfinished is not None:
             finish_by = unfinished + limits.message_ms / 1000
             if now >= finish_by:
                 self._time_out(f"a message was incomplete after {limits.message_ms} ms", refusal)
             next_check = min(next_check, finish_by)
-        if oldest != inf and not context.workers_may_pause:
-            if now - oldest >= REPLY_TIMEOUT_S:
+
+        if has_request and not context.workers_may_pause:  # a debugger may stop a worker for any time
+            if now - waiting_since >= REPLY_TIMEOUT_S:
                 self._out.add(TimeOutRequests())
                 next_check = now  # the next request may be due as well
             else:
-                next_check = min(next_check, oldest + REPLY_TIMEOUT_S)
+                next_check = min(next_check, waiting_since + REPLY_TIMEOUT_S)
         return self._out.take(), next_check
 
     def _check_silence(self, received: float, now: float, keepalive_s: float) -> float:

@@ -4,6 +4,19 @@ Upholds rules 14 to 17. A replica enters the next configuration in one of two wa
 entry commits in its own log, or another replica reports that it has committed, and this one first copies the
 entries that it lacks. Until then it keeps working in the current configuration, so that the entry can still
 commit there if the other replica fails.
+
+A *member* is a node of the current configuration (`placement`), and a *learner* is a replica on any other
+node: one that is about to join, or one that was removed. The *target* is the nodes that should hold the
+group. A message is *foreign* unless it passes between two members of the same configuration.
+
+A node that joins a group and is later removed takes these steps:
+
+    start       a majority answers its Recover as NORMAL                `_proceed`
+    copy        it asks for the log, and stages the chunks              `tick_learner`, `_on_copied`
+    follow      it installs the copy, and acknowledges like a backup    `enter`
+    member      a reconfiguration entry that names it commits           `enter`
+    leaving     removed again, it asks whether its log is still needed  `leave_if_released`
+    released    it discards its log, and the host drops the replica     `_release`
 """
 
 from __future__ import annotations
@@ -55,11 +68,11 @@ class Learner(Recovery):
         self.behind_since = now  # since when it has lacked the current configuration's log
         self.copied: Transfer | None = None
         """The part of another replica's log that has arrived so far. `enter` installs it."""
-        self.copied_at = float("-inf")
-        self.next_request_at = now
+        self.copied_at = float("-inf")  # when the last chunk was staged
+        self.next_request_at = now  # `tick_learner` asks no node before this time
         self.log_requests = 0  # selects the node that `tick_learner` asks next
-        self.rounds = 0  # the Recover rounds so far; see BROADCAST_EVERY
-        self.asked_at: dict[str, float] = {}
+        self.recover_rounds = 0  # see BROADCAST_EVERY
+        self.asked_at: dict[str, float] = {}  # by node: when it was last asked for its log
         self.is_leaving = False  # it has stopped acknowledging, and is asking whether it may drop its log
         self.left_write = 0
         """The write of the Left record, after which the host drops this replica; 0 if there is none."""
@@ -78,18 +91,21 @@ class Learner(Recovery):
         if since <= max(self.position, FIRST_CONFIG):
             return
         if self.status in WITHOUT_LOG:
-            self.lose_log(since[0], nodes, since[1])
+            era, config = since
+            self.lose_log(era, nodes, config)  # rule 9: this group must not be bootstrapped again
         elif self.status in PARTICIPATING:
             self._note_later_config(since, nodes)
 
     def _note_later_config(self, since: ConfigId, nodes: ReplicaNodes) -> None:
         if self.pending_config is None or since > self.pending_config[0]:
-            self.pending_config, self.behind_since = (since, nodes), self.now
+            self.pending_config = since, nodes
+            self.behind_since = self.now
             self.tick_soon()
 
     def alert_if_left_behind(self) -> None:
         """Alert the operator if the group belongs on this node but no node supplies its log."""
-        if self.pending_config is None and (self.status is not Status.RECOVERING or not self.is_learner):
+        awaits_log = self.pending_config is not None or (self.status is Status.RECOVERING and self.is_learner)
+        if not awaits_log:
             return
         if self.now - max(self.behind_since, self.copied_at) <= SLOW_RECONFIG_S:
             return
@@ -108,8 +124,9 @@ class Learner(Recovery):
     ) -> str:
         """Start an era on the latest configuration, or on the target nodes if this node is only in those."""
         if self.pending_config is not None:
-            (era, _), nodes = self.pending_config
-            above = max(above[0], era), above[1]
+            (pending_era, _), nodes = self.pending_config
+            known_era, known_view = above
+            above = max(known_era, pending_era), known_view
         if self.me not in (nodes or self.placement) and self.me in (self.target_nodes or ()):
             nodes = self.target_nodes
         refusal = super().begin_era(now, base, above, nodes)
@@ -134,13 +151,14 @@ class Learner(Recovery):
         self.alerted = ""
         self.lease_promise = LeasePromise()  # rule 13: every lease has expired
         self.adopt_placement(nodes)
-        self.view, self.status = view, Status.VIEW_CHANGE
+        self.view = view
+        self.status = Status.VIEW_CHANGE
         # Rule 14: the Entered record and the copied log take effect together, on disk as in memory.
-        number = self.write(Entered(self.group, view, nodes, log is not None), sync=True)
+        entered_write = self.write(Entered(self.group, view, nodes, log is not None), sync=True)
         if log is not None:
             self.install(log.log_view, log.prev_op, log.prev_view, log.entries, log.jump)
             self.set_commit(min(commit, self.log.head))
-        self.view_write = number
+        self.view_write = entered_write
         self.mark()
 
     def install_is_durable(self) -> None:
@@ -186,7 +204,7 @@ class Learner(Recovery):
                 self._on_later_config(sender, message)
             case _ if (message.era, config_number(message.view)) < self.position:
                 self._on_earlier_config(sender, message)
-            case _ if self.status in PARTICIPATING:
+            case _ if self.status in PARTICIPATING:  # the same configuration, so one of the two is a learner
                 if self.is_learner:
                     self._on_member_message(sender, message)
                 elif sender not in self.peers:
@@ -216,14 +234,15 @@ class Learner(Recovery):
         """The op and view of the reconfiguration entry that ended the previous configuration."""
         op = self.log.last_before(first_view(config_number(self.view)))
         if self.log_view == NEVER_INSTALLED or op is None:
-            return NOWHERE, 0
+            return NOWHERE, 0  # no log contains this op, so the receiver will copy the log
         view = self.log.view_at(op)
         assert view is not None
         return op, view
 
     def _send_log(self, node: str, outline: Outline) -> None:
         has_log = self.status in PARTICIPATING and self.log_view != NEVER_INSTALLED
-        if has_log and not self.install_write and not self.view_write:
+        is_durable = not self.install_write and not self.view_write  # rule 2
+        if has_log and is_durable:
             self.send(node, self.entries_for(node, outline))
 
     def _on_learner(self, sender: str, message: ReplicaMessage) -> None:
@@ -240,9 +259,11 @@ class Learner(Recovery):
             self.tick_soon()  # the only replica of a group sends heartbeats as soon as it has a learner
         learner.contact_at = self.now
         if isinstance(message, PrepareOk) and message.view == self.view:
-            learner.match, learner.ready, learner.last_ok = message.head, message.ready, message
+            learner.match = message.head
+            learner.ready = message.ready
+            learner.last_ok = message
             if self.wants_successor:
-                self.mark()
+                self.mark()  # the flush continues a reconfiguration that waits for this learner
 
     # --- copying ---
 
@@ -262,14 +283,13 @@ class Learner(Recovery):
         return GetView(self.group, self.era, self.view, self.outline_with(self.copied))
 
     def _on_later_config(self, sender: str, message: ReplicaMessage) -> None:
-        later = self.pending_config
-        is_of_pending_config = (
-            later and later[0] == (self.era, config_number(message.view)) and message.era == self.era
-        )
-        if later and is_of_pending_config and type(message) is Entries:
-            self._on_copied(sender, message, later[1])
-        else:
-            self._ask_if_idle(sender)
+        """Stage a chunk of the pending configuration's log, or else ask the sender for its log."""
+        if self.pending_config is not None and type(message) is Entries:
+            (era, config), nodes = self.pending_config
+            if message.era == era == self.era and config_number(message.view) == config:
+                self._on_copied(sender, message, nodes)
+                return
+        self._ask_if_idle(sender)
 
     def on_current_config(self, sender: str, message: CurrentConfig) -> None:
         """Handle news of a later configuration, which proves that its reconfiguration entry has committed."""
@@ -278,11 +298,12 @@ class Learner(Recovery):
         if self.status in WITHOUT_LOG:
             self.lose_log(message.era, message.nodes, config_number(message.view))
         elif message.era > self.era:
+            # The order matters: `end_era` writes the placement to disk, and resets the view to 0.
             self.adopt_placement(message.nodes)
             self.end_era(message.era)
             self.view = first_view(config_number(message.view))
         elif self.status is Status.FORMING:
-            self.opened_by(sender)
+            self.opened_by(sender)  # only an open group can have been reconfigured
         elif (
             self.log_view != NEVER_INSTALLED
             and self.log.view_at(message.reconfig_op) == message.reconfig_view
@@ -300,17 +321,18 @@ class Learner(Recovery):
         if self.me not in nodes:
             if not has_started:
                 return  # a learner copies only the log of a view that has started
-            is_over = config_number(message.view) > config_number(self.view)
-            if is_over and self.target_nodes is not None and self.me not in self.target_nodes:
+            is_later_config = config_number(message.view) > config_number(self.view)
+            if is_later_config and self.target_nodes is not None and self.me not in self.target_nodes:
+                # Rule 16: a configuration without this node has started, so its log is not needed.
                 self._release(message.view, nodes)
                 return
         if self.rejects_entries and message.entries:
-            return
+            return  # rule 10: the disk is full or too slow
         copied = self.copied
         if copied is None or copied.log_view < message.log_view:
             copied = self.copied = Transfer(sender, message.log_view, message.head)
         elif copied.log_view > message.log_view:
-            return
+            return  # the log of a later view is already being copied
         copied.target = message.head  # logs of one view are prefixes of each other, whichever node sent them
         if not self.stage(copied, message):
             return
@@ -318,9 +340,9 @@ class Learner(Recovery):
         if not copied.complete:
             if message.entries:
                 self._ask_log(sender)
-        elif copied.prev_op >= self.commit and (
-            copied.jump or self.log.view_at(copied.prev_op) == copied.prev_view
-        ):
+            return
+        keeps_committed = copied.prev_op >= self.commit
+        if keeps_committed and (copied.jump or self.log.view_at(copied.prev_op) == copied.prev_view):
             self.enter(message.view, nodes, copied, message.commit)
         else:
             self.copied = None  # rule 3: the local log has advanced or been replaced meanwhile, so start over
@@ -333,10 +355,11 @@ class Learner(Recovery):
             return
         if type(message) is Entries:
             if self.status is Status.NORMAL and message.view == self.view:
-                self.on_entries(sender, message)
+                self.on_entries(sender, message)  # it follows this view, and repairs a gap like a backup
             elif message.view >= self.view:
                 self._on_copied(sender, message, self.placement)
         elif message.view > self.view or (message.view == self.view and self.status is Status.VIEW_CHANGE):
+            # A learner takes no part in view changes, so it copies the log of each new view.
             self._ask_if_idle(sender)
 
     def vote_if_suspicious(self) -> None:
@@ -355,17 +378,22 @@ class Learner(Recovery):
         Returns False if this replica has no log and must recover first.
         """
         self.leave_if_released()
-        if self.is_released or self.status in WITHOUT_LOG:
-            return self.is_released
-        is_caught_up = self.status is Status.NORMAL
-        timeout = self.silence_timeout if is_caught_up else 2 * self.host.timing.retry
-        heard_at = self.primary_seen_at if is_caught_up else self.copied_at
+        if self.is_released:
+            return True
+        if self.status in WITHOUT_LOG:
+            return False
+        if self.status is Status.NORMAL:  # it has caught up, and expects heartbeats
+            timeout = self.silence_timeout
+            heard_at = self.primary_seen_at
+        else:  # it expects the next chunk of the log
+            timeout = 2 * self.host.timing.retry
+            heard_at = self.copied_at
         if self.may_retry(heard_at, timeout) and self.now >= self.next_request_at:
             self.next_request_at = self.now + timeout
             self.log_requests += 1
-            at = self.log_requests % (len(self.peers) + 1)
-            if at < len(self.peers):
-                self._ask_log(list(self.peers)[at])
+            peer_index = self.log_requests % (len(self.peers) + 1)
+            if peer_index < len(self.peers):
+                self._ask_log(list(self.peers)[peer_index])
             else:
                 self.outgoing.publish(self._log_request)  # the members may all have left the group
         return True
@@ -376,10 +404,11 @@ class Learner(Recovery):
         """Rule 16: if this node is neither a member nor a target, drop the log once that is safe."""
         if self.is_released or not self.is_learner or self.target_nodes is None:
             return
-        was_leaving, reconfig_entry = self.is_leaving, self.reconfig_entry
-        self.is_leaving = self.me not in self.target_nodes and (
-            reconfig_entry is None or self.me not in reconfig_entry.nodes
-        )
+        was_leaving = self.is_leaving
+        reconfig_entry = self.reconfig_entry
+        # An appended reconfiguration entry can still commit, even if the target has changed since.
+        is_next_member = reconfig_entry is not None and self.me in reconfig_entry.nodes
+        self.is_leaving = self.me not in self.target_nodes and not is_next_member
         if not self.is_leaving:
             return
         if self.status in WITHOUT_LOG:
@@ -391,12 +420,13 @@ class Learner(Recovery):
     def _leave_if_safe(self) -> None:
         """Rule 16: leave once the primary and a majority are NORMAL in one view and not reconfiguring."""
         views = {name: answer.view for name, answer in self._normal_replies.items()}
-        view = max([self.view, *views.values()])
-        agree = [name for name in views if views[name] == view]
-        if self.primary_of(view) in agree and len(agree) >= self.majority:
+        latest_view = max([self.view, *views.values()])
+        in_latest_view = [name for name in views if views[name] == latest_view]
+        if self.primary_of(latest_view) in in_latest_view and len(in_latest_view) >= self.majority:
             self._release(self.view, self.placement)
 
     def _release(self, view: int, nodes: ReplicaNodes) -> None:
+        """Discard the log and leave the group. The node remembers that `nodes` hold it as of `view`."""
         self.host.count("replicas_released")
         has_record = self.status not in WITHOUT_LOG
         self._discard_log(self.era, Status.BLANK)
@@ -415,8 +445,8 @@ class Learner(Recovery):
         """Send Recover to the peers and sometimes to all nodes, as the configuration may be stale (rule
         17)."""
         super().ask_peers()
-        self.rounds += 1
-        is_stuck = self.status is Status.RECOVERING and self.rounds % BROADCAST_EVERY == 0
+        self.recover_rounds += 1
+        is_stuck = self.status is Status.RECOVERING and self.recover_rounds % BROADCAST_EVERY == 0
         if is_stuck or not self.peers:
             self.outgoing.publish(Recover(self.group, self.era, self.view, self.nonce))
 
@@ -432,8 +462,8 @@ class Learner(Recovery):
         """
         if not self._answers_own_recover(message):
             return False
-        is_present = (message.era, config_number(message.view)) >= self.position
-        return is_present and message.status in PARTICIPATING and message.placement != self.placement
+        is_up_to_date = (message.era, config_number(message.view)) >= self.position
+        return is_up_to_date and message.status in PARTICIPATING and message.placement != self.placement
 
     def _is_left_over(self, message: RecoverResponse) -> bool:
         """Whether the group runs elsewhere in an earlier era, and this node should have no replica.
@@ -476,22 +506,27 @@ class Learner(Recovery):
         if not self.is_learner:
             super()._proceed()
             return
-        agree = self._normal_replies.values()
-        if not self.era or len(agree) < self.majority:
+        normal_replies = self._normal_replies.values()
+        if not self.era or len(normal_replies) < self.majority:
             return
-        known = self.host.ensure_generation(max(answer.recorded for answer in self.answers.values()))
-        if not known or any(answer.recorded != self.host.generation for answer in agree):
-            return
-        self.view, self.status = max(answer.view for answer in agree), Status.VIEW_CHANGE
+        highest_recorded = max(answer.recorded for answer in self.answers.values())
+        has_generation = self.host.ensure_generation(highest_recorded)
+        if not has_generation or any(answer.recorded != self.host.generation for answer in normal_replies):
+            return  # rule 8: the members must have stored this node's generation first
+        self.view = max(answer.view for answer in normal_replies)
+        self.status = Status.VIEW_CHANGE
+        # On disk, a learner that has copied nothing yet looks like a replica that has left.
         self.write(Left(self.group, self.era, self.view, self.placement), sync=True)
         self.host.count("learners_started")
         self.mark_and_tick()
 
     def _recover_from_answers(self) -> None:
+        """Recover only if all peers agree with this replica on the group's nodes."""
         if all(answer.placement == self.placement for answer in self.answers.values()):
             super()._recover_from_answers()
 
     def _alert_if_stuck(self) -> None:
+        """A learner reports through `alert_if_left_behind` instead."""
         if not self.is_learner:
             super()._alert_if_stuck()
 

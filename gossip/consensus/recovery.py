@@ -3,6 +3,22 @@
 Upholds rules 8 and 9. The only replica of a group has no peers to ask, so its empty disk counts as a first
 start. A new era (`begin_era`) is bootstrapped like a new group, except that a majority is enough and one
 replica supplies the initial log. Such an era is *seeded*.
+
+A replica without a log works in *rounds*: it sends Recover with a new nonce to its peers, and collects the
+answers with that nonce. If they allow no step (`_proceed`), another round follows after `suspicion_ms`.
+
+Bootstrap is led by the *coordinator*: the group's first node, or the node on which a seeded era begins.
+
+    1. All peers answer as BLANK. The coordinator writes the bootstrap record, Formed.  `_form_first`
+    2. It answers each Recover with Form, the *offer*. The peer writes Formed too.      `on_form`
+    3. The peers send FormOk. The coordinator writes Opened: the group is *open*.       `_open_if_agreed`
+    4. Each peer learns that from the first message of the open group.                  `opened_by`
+
+Recovery from a lost disk:
+
+    1. An answer shows that the group is open. The replica is RECOVERING.       `lose_log`
+    2. All peers answer as NORMAL, and it fetches the most up-to-date log.      `_recover_from_answers`
+    3. That log is durable here, and the replica becomes NORMAL.                `finish_recovery`
 """
 
 from __future__ import annotations
@@ -41,7 +57,7 @@ class Recovery(ViewChange):
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
-        self.last_round_at = float("-inf")
+        self.last_round_at = float("-inf")  # when the current round began
         self.nonce = 0
         """Identifies the current Recover round, to which `answers` and `offer` belong."""
         self.answers: dict[str, RecoverResponse] = {}
@@ -62,6 +78,7 @@ class Recovery(ViewChange):
             if not self.form_write:
                 self._tick_forming()
             return
+        # Without a log, `primary_seen_at` is when the transfer last made progress, whoever its source is.
         if self.transfer is not None and self.now - self.primary_seen_at <= timing.suspicion:
             if self.may_retry(self.peers[self.transfer.source].asked_at, 2 * timing.retry):
                 self._fetch_now(self.transfer.source)
@@ -73,6 +90,7 @@ class Recovery(ViewChange):
             self.ask_peers()
 
     def _tick_forming(self) -> None:
+        """Repeat this replica's part of the bootstrap. Its bootstrap record is durable."""
         if self.seeded and self.has_active_promise:
             return  # rule 12: the primary of the old era may still hold a lease
         if self.coordinator != self.me:
@@ -93,7 +111,7 @@ class Recovery(ViewChange):
         for name in self.peers:
             self.send(name, Recover(self.group, self.era, self.view, self.nonce))
         if not self.peers:
-            self._proceed()
+            self._proceed()  # the only replica has no answers to wait for
 
     def _alert_if_stuck(self) -> None:
         """Report to the operator if the last round of answers shows that no later one can succeed."""
@@ -111,9 +129,10 @@ class Recovery(ViewChange):
                 needs_recovery=True,
             )
         elif len(statuses) == len(self.peers) and self.offer is None and not set(statuses) & set(OPENED):
+            # All peers have answered, none has opened the group, and no coordinator has made an offer.
             era = max([self.era, *(answer.era for answer in answers)])
-            known_here = self.era if self.status is Status.RECOVERING else 0
-            if Status.FORMING in statuses or era > known_here:
+            lost_era = self.era if self.status is Status.RECOVERING else 0
+            if Status.FORMING in statuses or era > lost_era:
                 self.alert(
                     f"era {era} of this group was started, but no node holds its log: see `cs-cluster "
                     "recover`",
@@ -125,7 +144,7 @@ class Recovery(ViewChange):
     def on_recover(self, sender: str, message: Recover) -> None:
         """Reply with this replica's status and the requester's generation as stored here (rule 8)."""
         if self.form_write:
-            return
+            return  # no message may mention an era before its record is durable
         self._respond(sender, message.nonce)
         if self.status is Status.FORMING and self.coordinator == self.me and sender in self.peers:
             self.send(
@@ -183,9 +202,10 @@ class Recovery(ViewChange):
             if message.status in PARTICIPATING:
                 self.lose_log(message.era, message.placement, config_number(message.view))
             else:
+                # Rule 17: the sender has lost its log too, so its configuration may be stale.
                 self.lose_log(message.era, self.placement)
             return
-        if 0 < self.era < message.era:
+        if 0 < self.era < message.era:  # with era 0, this replica has no era to end
             self.end_era(message.era)
             return
         self.answers[sender] = message
@@ -196,12 +216,12 @@ class Recovery(ViewChange):
         if self.transfer or self.install_write or self.form_write:
             return
         seeded = self.offer is not None and self.offer.seeded
-        needed_answers = self.majority - 1 if seeded else len(self.peers)
+        needed_answers = self.majority - 1 if seeded else len(self.peers)  # a majority includes this replica
         if len(self.answers) < needed_answers:
             return
         recorded = [answer.recorded for answer in self.answers.values()]
-        known = self.host.ensure_generation(max(recorded, default=0))
-        if not known or any(number != self.host.generation for number in recorded):
+        has_generation = self.host.ensure_generation(max(recorded, default=0))
+        if not has_generation or any(generation != self.host.generation for generation in recorded):
             return  # rule 8: the peers must have stored this generation first, so ask again
         if self.offer is not None:
             self._take_offer(self.offer)
@@ -219,6 +239,8 @@ class Recovery(ViewChange):
         self.adopt_placement(placement)
         self.write(Lost(self.group, era, placement), sync=True)
         if config:
+            # Lost has no configuration number, so a view stores it. If no other node has heard of this
+            # configuration, `recover` would otherwise ask the nodes of the previous one.
             self.view = first_view(config)
             self.write(Promise(self.group, self.view), sync=True)
         self.host.count("disks_found_lost")
@@ -242,12 +264,11 @@ class Recovery(ViewChange):
         view = max(answer.view for answer in answers.values())
         if self.primary_of(view) == self.me:
             return  # rule 8: this node may have published more in the view than the peers received
-        name = max(
-            (name for name in answers if answers[name].view == view), key=lambda name: answers[name].head
-        )
+        in_view = (name for name in answers if answers[name].view == view)
+        source = max(in_view, key=lambda name: answers[name].head)
         self.view = view  # not promised yet: a RECOVERING replica promises nothing
         self.primary_seen_at = self.now
-        self.begin_transfer(name, view, answers[name].head)
+        self.begin_transfer(source, view, answers[source].head)
 
     def finish_recovery(self) -> None:
         """Become NORMAL, now that the peer's log is durable here."""
@@ -266,8 +287,9 @@ class Recovery(ViewChange):
         """On the group's first node, write the bootstrap record if every replica is blank (rule 9)."""
         if self.era or self.placement[0] != self.me:
             return
+        # A BLANK peer with an era has discarded its log for that era (`end_era`), so the group is not new.
         if all(answer.status is Status.BLANK and not answer.era for answer in self.answers.values()):
-            self._write_formed(FIRST_ERA, 0, self.placement, False, self.me)
+            self._write_formed(FIRST_ERA, view=0, placement=self.placement, seeded=False, coordinator=self.me)
 
     def on_form(self, sender: str, message: Form) -> None:
         """Accept the bootstrap record that this replica asked for. It is used once all peers have replied.
@@ -280,7 +302,8 @@ class Recovery(ViewChange):
         if message.nonce != self.nonce or message.era < self.era:
             return
         if self.me in message.placement and sender in self.answers:
-            self.offer, self.offered_by = message, sender
+            self.offer = message
+            self.offered_by = sender
             self._proceed()
 
     def _take_offer(self, offer: Form) -> None:
@@ -296,6 +319,7 @@ class Recovery(ViewChange):
         coordinator: str,
         base: int = KEEP_LOG,
     ) -> None:
+        """Become FORMING and write the bootstrap record. With a `base`, the log is empty after that op."""
         self.era = era
         self.view = view
         self.seeded = seeded
@@ -361,6 +385,8 @@ class Recovery(ViewChange):
         self.alerted = ""
         self.host.count("groups_opened")
         if self.seeded:
+            # As at the end of a view change: the coordinator, which is the primary, installs its unchanged
+            # log in the new view, and the others fetch it.
             self.status = Status.VIEW_CHANGE
             if self.is_primary:
                 self.install(self.view, self.log.head, self.log.head_view, [], jump=False)
@@ -380,29 +406,31 @@ class Recovery(ViewChange):
     ) -> str:
         """Start a new era for `cs-cluster recover`; see `ReplicaHost.begin_era`."""
         self.now = now
-        refusal = self._era_refusal(base, above[0], nodes or self.placement)
+        known_era, known_view = above
+        refusal = self._era_refusal(base, known_era, nodes or self.placement)
         if refusal:
             return f"group {self.group}: {refusal}"
         is_moved = nodes not in (None, self.placement)
         if nodes:
             self.adopt_placement(nodes)
         # Start beyond a reconfiguration entry of the old era, so that it does not end the new configuration.
-        beyond = self.reconfig_entry.view if self.reconfig_entry else 0
-        view = self.next_view_of(self.me, max(above[1], beyond))
-        era = self._next_era(above[0], config_number(view), is_moved)
+        reconfig_view = self.reconfig_entry.view if self.reconfig_entry else 0
+        view = self.next_view_of(self.me, max(known_view, reconfig_view))
+        era = self._next_era(known_era, config_number(view), is_moved)
         self.host.count("eras_begun")
         # This disk may have been lost too. A peer that knows a higher generation will report it.
         self.host.ensure_generation(max((answer.recorded for answer in self.answers.values()), default=0))
-        if base is None:
+        if base is None:  # the era starts with this replica's log
             self.reset_view_state()
             self.era = era  # set first, because Rebase carries it
             self.rebase_worker()
-        else:
+        else:  # the era starts with an empty log after op `base`
             self._discard_log(era, Status.FORMING)
             self.log.reset(base, 0)
             self.log_view = 0
             self.commit = self.archived_op = self.inherited = self.sent_op = self.durable_head = base
-        self._write_formed(era, view, self.placement, True, self.me, KEEP_LOG if base is None else base)
+        stored_base = KEEP_LOG if base is None else base
+        self._write_formed(era, view, self.placement, seeded=True, coordinator=self.me, base=stored_base)
         return ""
 
     def _next_era(self, known_era: int, config: int, is_moved: bool) -> int:
@@ -445,6 +473,7 @@ class Recovery(ViewChange):
         return self.status in PARTICIPATING
 
     def _is_working(self) -> bool:
+        """Whether this replica is a primary that has not lost contact, or a backup that hears its primary."""
         if self.status is not Status.NORMAL:
             return False
         if self.leads:
@@ -461,12 +490,16 @@ class Recovery(ViewChange):
         self.mark()
 
     def _discard_log(self, era: int, status: Status) -> None:
+        """Forget the log, the view and the round's answers, in memory only. The caller writes the record."""
         self.reset_view_state()
-        self.era, self.status = era, status
+        self.era = era
+        self.status = status
         self.view = 0
         self.log_view = NEVER_INSTALLED
         self.form_write = self.open_write = 0
-        self.answers, self.formed, self.offer = {}, set(), None
+        self.answers = {}
+        self.formed = set()
+        self.offer = None
         self.alerted = ""
         self.log.reset(0, 0)
         self.commit = self.archived_op = self.inherited = self.sent_op = self.durable_head = 0

@@ -3,6 +3,14 @@
 Upholds the first part of rule 8: messages of an old generation are dropped, and those of a new one are
 processed only once it is durable (`peer_generations`). However many groups are active, `flush` returns at
 most one Write, one Publish and one SendTo per peer.
+
+A *turn* is one iteration of the shell's event loop: some events, and then `flush`. A *bundle* is what
+one node sends in one turn, and its *beat* is its sequence number, or 0 if it was not published. A bundle is
+*idle* if it changes no replica; its repeats are answered from a cache (`idle_bundles`). A node's *generation*
+increases at every start.
+
+Writes are numbered, and become durable in order. A field for a *pending write* holds its number until
+`written` reports it, and 0 otherwise. Times and durations are in seconds, unless their names end in `_ms`.
 """
 
 from __future__ import annotations
@@ -52,6 +60,8 @@ EARLY_HEARTBEAT = 0.8
 """After this fraction of the interval, a heartbeat is sent early if the process is awake anyway."""
 ANSWERING_INTERVALS = 1.1
 """A node whose heartbeat answered a peer's waits this many intervals, so that it answers next time too."""
+WAKE_WINDOW_S = 1
+"""A node wakes if `ReplicaTiming.wake_submits` turns have new entries within this time."""
 MAX_FLUSH_PASSES = 8
 """Flushing a group may mark it again, a few times at most."""
 
@@ -82,24 +92,28 @@ class ReplicaHost:
         self.cluster_id = ""
         self.level: int = OLDEST
         self.timing = self._own_timing = timing
-        self._peer_timings: dict[str, tuple[int, int]] = {}
+        self._peer_timings: dict[str, tuple[int, int]] = {}  # by peer: (heartbeat_ms, suspicion_ms)
         self._tick_s = timing.tick_ms / 1000
         self.counters: Counter[str] = Counter()
         self._random = random
         self._restored = restored
         self.due = now
         """When `tick` must next be called. Events can move it forward, so read it after each flush."""
-        self._last_beat = self._next_beat = self._woken_at = self.quiescent_until = now
+        self._last_beat = now  # when the last heartbeat was sent
+        self._next_beat = now
+        """When the next heartbeat is due. If `due` equals this, the two are postponed together."""
+        self._woken_at = now  # `quiesce_after_ms` counts from here
+        self.quiescent_until = now
         self.quiescent = False
-        self._used_at: deque[float] = deque(maxlen=timing.wake_submits)
+        self._submit_times: deque[float] = deque(maxlen=timing.wake_submits)
         """The times of the latest turns with new entries; see `ReplicaTiming.wake_submits`."""
-        self._grants = 0
-        self._partial_message_at: dict[str, float] = {}
+        self._grant_count = 0
+        self._partial_message_at: dict[str, float] = {}  # by peer; rate-limits `on_partial_message`
 
         self.payload_bytes = 0
         self._marked: dict[GroupId, None] = {}
         """The groups to flush at the end of the turn, as an ordered set."""
-        self._touched: set[GroupId] = set()
+        self._touched: set[GroupId] = set()  # changed since `take_touched`
         self._pending_acks: dict[str, IdleBundle] = {}  # by sender; sent with the next heartbeat
         self._acknowledged: list[IdleBundle] = []  # in this turn
         self._changed_leases: dict[GroupId, None] = {}  # groups whose lease must be recomputed
@@ -110,9 +124,9 @@ class ReplicaHost:
         self.generation = restored.generation + 1 if restored.generation else 0
         self._known = restored.generation > 0
         """Whether `generation` is valid. With a new or damaged disk, it must be derived from the peers."""
-        self._raising = 0
-        """The pending write that raises this node's generation to `_raised`; 0 if there is none."""
-        self._raised = 0
+        self._raise_write = 0
+        """The pending write that raises this node's generation to `_raised_generation`, or 0."""
+        self._raised_generation = 0
         self._starting = self.outgoing.write(NodeGeneration(self.generation)) if self.generation else 0
         """The pending write of this start's generation, or 0. Until it is durable, messages are dropped."""
         self._released = Released()
@@ -138,8 +152,8 @@ class ReplicaHost:
 
     def _add(self, group: GroupId, placement: ReplicaNodes, now: float, since: ConfigId) -> None:
         durable = self._released.take(group) or DurableGroup(placement)
-        is_known = since > FIRST_CONFIG or self._restored.damaged or group in self._restored.groups
-        if not durable.era and is_known:
+        may_have_had_log = since > FIRST_CONFIG or self._restored.damaged or group in self._restored.groups
+        if not durable.era and may_have_had_log:
             durable.phase = Phase.LOST  # rules 9 and 10: its records are missing
             self.outgoing.write(Lost(group, durable.era, placement), sync=True)
         self.replicas[group] = Replica(group, self, durable, now)
@@ -155,8 +169,9 @@ class ReplicaHost:
             return
         self._peer_timings[peer] = heartbeat_ms, suspicion_ms
         own = self._own_timing
-        times = [(own.heartbeat_ms, own.suspicion_ms), *self._peer_timings.values()]
-        shortest, longest = min(beat for beat, _ in times), max(silence for _, silence in times)
+        timings = [(own.heartbeat_ms, own.suspicion_ms), *self._peer_timings.values()]
+        shortest = min(heartbeat for heartbeat, _ in timings)
+        longest = max(suspicion for _, suspicion in timings)
         if (shortest, longest) != (self.timing.heartbeat_ms, self.timing.suspicion_ms):
             self.timing = replace(self.timing, heartbeat_ms=shortest, suspicion_ms=longest)
 
@@ -252,6 +267,7 @@ class ReplicaHost:
 
     def drop(self, group: GroupId) -> None:
         replica = self.replicas.pop(group)
+        # Without a Left record, the replica had no log. It must not tell others its configuration (rule 17).
         phase = Phase.OPEN if replica.left_write else Phase.LOST
         if replica.era:
             durable = DurableGroup(replica.placement, replica.era, replica.view, phase=phase)
@@ -288,8 +304,9 @@ class ReplicaHost:
             self.due = min(self.due, self._now + self._tick_s)
 
     def note_submit(self) -> None:
-        self._used_at.append(self._now)
-        if len(self._used_at) == self._used_at.maxlen and self._now - self._used_at[0] <= 1:
+        self._submit_times.append(self._now)
+        has_enough_submits = len(self._submit_times) == self._submit_times.maxlen
+        if has_enough_submits and self._now - self._submit_times[0] <= WAKE_WINDOW_S:
             self.wake()
 
     def _set_quiescent(self, quiescent: bool) -> None:
@@ -297,9 +314,9 @@ class ReplicaHost:
         self.count("quiesced" if quiescent else "woken")
         self._idle.heartbeats = ()  # the cached heartbeats carry the old flag
 
-    def _is_quiescent(self, now: float) -> bool:
-        after = self.timing.quiesce_after_ms
-        if not after or now - self._woken_at < after / 1000:
+    def _may_quiesce(self, now: float) -> bool:
+        after_ms = self.timing.quiesce_after_ms
+        if not after_ms or now - self._woken_at < after_ms / 1000:
             return False
         return all(replica.is_settled for replica in self.replicas.values())
 
@@ -317,10 +334,10 @@ class ReplicaHost:
     def ensure_generation(self, recorded: int) -> bool:
         if self._known and recorded <= self.generation:
             return True
-        if not self._raising:
+        if not self._raise_write:
             highest = max(recorded, self.generation)
-            self._raised = (highest // GENERATION_STRIDE + 1) * GENERATION_STRIDE
-            self._raising = self.outgoing.write(NodeGeneration(self._raised), sync=True)
+            self._raised_generation = (highest // GENERATION_STRIDE + 1) * GENERATION_STRIDE
+            self._raise_write = self.outgoing.write(NodeGeneration(self._raised_generation), sync=True)
             self.count("generations_raised")
         return False
 
@@ -331,8 +348,8 @@ class ReplicaHost:
             replica.distrust_log()
 
     def next_grant(self, config: int, index: int) -> Grant:
-        self._grants += 1
-        return new_grant(self.generation, self._grants, config, index)
+        self._grant_count += 1
+        return new_grant(self.generation, self._grant_count, config, index)
 
     def nonce(self) -> int:
         """A random number, so that a reply to an earlier process cannot match."""
@@ -351,6 +368,8 @@ class ReplicaHost:
         answered: int = 0,
     ) -> None:
         """Process one bundle of a peer (see `wire.Bundle`). The shell has checked its sender."""
+        # `own` is the part for this node alone, and `answered` is this node's last beat that the sender had
+        # seen. A bundle with neither part still has its generation checked.
         if messages or not own:
             self._receive(sender, generation, messages, now, 0)
         if own:
@@ -369,8 +388,9 @@ class ReplicaHost:
         heartbeats.
         """
         if now >= self.heartbeat_from:
-            self._advance_time(now, ANSWERING_INTERVALS)
+            self._advance_time(now, ANSWERING_INTERVALS)  # this node's heartbeat is nearly due
         elif answered != self._beats.number and self._idle.heartbeats and self._may_answer_later(peer):
+            # The peer's heartbeat does not answer this node's last one, so the acknowledgement waits.
             # If both nodes sent at nearly the same time, the one with the greater name answers from now on.
             is_tie = now - self._last_beat < self._period / 4
             if is_tie and peer < self.node and self.due == self._next_beat:
@@ -383,6 +403,7 @@ class ReplicaHost:
         owed = self._pending_acks.get(peer)
         if not self.quiescent or owed is None:
             return True
+        # This node's next heartbeat is a long interval away. Only a quiescent primary waits that long.
         return all(isinstance(message, Prepare) and message.quiescent for message in owed.messages)
 
     def _acknowledge(self, senders: list[str]) -> None:
@@ -404,9 +425,9 @@ class ReplicaHost:
             idle = self._idle.match(sender, messages, now)
             if idle is not None:
                 self.count("quiet_bundles")
-                if idle.acks:
+                if idle.acks:  # repeated heartbeats; `receive` decides when to acknowledge them
                     self._pending_acks[sender] = idle
-                elif answered:
+                elif answered:  # repeated acknowledgements, which are lease promises too (rule 12)
                     self._extend_leases(messages, self._beats.sent_at(answered))
                 return
         elif peers.is_outdated(sender, generation):
@@ -416,7 +437,8 @@ class ReplicaHost:
         else:
             # Rule 8: hold the messages of a new generation until it is durable.
             if peers.is_new(sender, generation):
-                peers.written_by(sender, generation, self.outgoing.write(PeerGeneration(sender, generation)))
+                write_number = self.outgoing.write(PeerGeneration(sender, generation))
+                peers.written_by(sender, generation, write_number)
             peers.hold(sender, generation, messages)
             return
         self._dispatch(sender, messages, self._beats.sent_at(answered))
@@ -436,6 +458,7 @@ class ReplicaHost:
                 return
 
     def _dispatch(self, sender: str, messages: tuple[ReplicaMessage, ...], answered_at: float = -inf) -> None:
+        """Pass messages to their replicas. `answered_at`: when the beat that they answer was sent."""
         replicas = self.replicas
         now = self._now
         all_repeated = True
@@ -443,7 +466,9 @@ class ReplicaHost:
             replica = replicas.get(message.group)
             if replica is None:
                 self._answer_for_released(sender, message)
-            elif not replica.handle(sender, message, now, answered_at):
+                continue
+            is_repeat = replica.handle(sender, message, now, answered_at)
+            if not is_repeat:
                 all_repeated = False
         if all_repeated and messages:
             self._idle.note_unchanged(sender, messages)
@@ -485,18 +510,20 @@ class ReplicaHost:
         if 0 < self._starting <= upto:
             self._starting = 0
             self.tick_soon()
-        if 0 < self._raising <= upto:
-            self._raising = 0
-            self.generation, self._known = self._raised, True
+        if 0 < self._raise_write <= upto:
+            self._raise_write = 0
+            self.generation = self._raised_generation
+            self._known = True
             for replica in self.replicas.values():
-                replica.last_round_at = float("-inf")
+                replica.last_round_at = float("-inf")  # the next Recover, with this generation, need not wait
         for sender in self._peers.written(upto):
-            self._release(sender)
+            self._dispatch_held(sender)
         while (groups := self.outgoing.take_written_groups(upto)) is not None:
             for group in sorted(groups & self.replicas.keys()):
                 self.replicas[group].written(upto, now)
 
-    def _release(self, sender: str) -> None:
+    def _dispatch_held(self, sender: str) -> None:
+        """Process the messages that were held until a peer's new generation was durable (rule 8)."""
         held = self._peers.release(sender)
         for replica in self.replicas.values():
             replica.peer_restarted(sender)
@@ -511,7 +538,8 @@ class ReplicaHost:
     def _advance_time(self, now: float, periods: float) -> None:
         """Tick the replicas and send any heartbeat that is due. The next follows after `periods`
         intervals."""
-        late = now - self.due - self._tick_s
+        blocked_s = now - self.due - self._tick_s  # a delay of up to one tick does not count
+        was_blocked = blocked_s > 0
         self._now = now
         self.due = now + self.timing.heartbeat
         self.payload_bytes = sum(replica.log.payload_bytes for replica in self.replicas.values())
@@ -521,32 +549,37 @@ class ReplicaHost:
             # Without new entries the archive reports no progress, so truncation must not wait for that.
             for replica in self.replicas.values():
                 replica.truncate()
-        beats = now >= self.heartbeat_from
-        if beats and self.quiescent != self._is_quiescent(now):
+        sends_heartbeat = now >= self.heartbeat_from
+        if sends_heartbeat and self.quiescent != self._may_quiesce(now):
             self._set_quiescent(not self.quiescent)
         period = periods * self._period
-        until = now + period if beats else now  # so that heartbeats need no ticks between them
-        due = [replica for replica in self.replicas.values() if late > 0 or until >= replica.idle_until]
-        if due:
-            self._idle.update_clocks()
-        for replica in due:
-            if late > 0:
-                replica.loop_was_late(late, now)
+        # A heartbeat also ticks the replicas that are due before the next one, to save a wakeup in between.
+        horizon = now + period if sends_heartbeat else now
+        due_replicas = [
+            replica for replica in self.replicas.values() if was_blocked or horizon >= replica.idle_until
+        ]
+        if due_replicas:
+            self._idle.update_clocks()  # or peers that send only idle bundles would look silent
+        for replica in due_replicas:
+            if was_blocked:
+                replica.loop_was_late(blocked_s, now)  # rule 7
             replica.tick(now)
-        if beats:
-            self._last_beat, self._next_beat = now, now + period
+        if sends_heartbeat:
+            self._last_beat = now
+            self._next_beat = now + period
             self.outgoing.publish_all(self._idle.heartbeats)
-            if not self._idle.heartbeats:
+            if not self._idle.heartbeats:  # none are cached, so the replicas create them at the flush
                 self._idle.begin_heartbeat()
                 for replica in self.replicas.values():
                     replica.request_heartbeat()
         self.due = self._next_tick(now)
 
-    def _replace_heartbeat(self, now: float) -> None:
+    def _postpone_heartbeat(self, now: float) -> None:
         """Postpone the next heartbeat, because the only group's published entries serve as one."""
-        is_due = self.due == self._next_beat
-        self._last_beat, self._next_beat = now, now + self._period
-        if is_due:
+        is_next_tick_for_heartbeat = self.due == self._next_beat
+        self._last_beat = now
+        self._next_beat = now + self._period
+        if is_next_tick_for_heartbeat:
             self.due = self._next_beat
 
     @property
@@ -555,14 +588,16 @@ class ReplicaHost:
         return self._last_beat + EARLY_HEARTBEAT * self._period
 
     def _next_tick(self, now: float) -> float:
+        """When a replica, a heartbeat or truncation next needs a tick; inf if nothing does."""
         replicas = self.replicas.values()
         soon = now + self._tick_s
-        due = min((r.idle_until if r.idle_until > now else soon for r in replicas), default=inf)
-        if (
-            any(replica.peers or replica.learners for replica in replicas)
-            or self.payload_bytes > self.timing.log_bytes
-        ):
-            due = min(due, max(self._next_beat, now + self._tick_s))
+        due = min(
+            (replica.idle_until if replica.idle_until > now else soon for replica in replicas), default=inf
+        )
+        needs_heartbeats = any(replica.peers or replica.learners for replica in replicas)
+        needs_truncation = self.payload_bytes > self.timing.log_bytes
+        if needs_heartbeats or needs_truncation:
+            due = min(due, max(self._next_beat, soon))
         return due
 
     def take_write(self) -> Write | None:
@@ -591,13 +626,13 @@ class ReplicaHost:
         outgoing = self.outgoing
         has_written = outgoing.has_written
         if has_written and outgoing.published and len(self.replicas) == 1:
-            self._replace_heartbeat(now)
+            self._postpone_heartbeat(now)
         eventful = has_written or bool(outgoing.effects)
-        if self._pending_acks and outgoing.published:
+        if self._pending_acks and outgoing.published:  # a bundle leaves anyway, so they travel with it
             self._acknowledge(list(self._pending_acks))
         self._idle.end_turn(eventful, outgoing.published, outgoing.sent, now)
         for idle in self._acknowledged:
-            idle.acked_at = now
+            idle.acked_at = now  # rule 12: the lease promise counts from when it is sent
         self._acknowledged.clear()
         if self._changed_leases:
             for group in self._changed_leases:

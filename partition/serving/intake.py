@@ -151,7 +151,11 @@ class Intake:
     ) -> bool:
         """Execute or queue requests, and return False if the time slice has ended first.
 
-        Without `are_new`, the rows come from the queue, which ends the slice itself.
+        New rows pass two limits on the stopwatch. From `busy_at`, requests are queued, but inputs are still
+        received. From `slice_ends_at`, the remaining rows are left for the next call.
+
+        Without `are_new`, the rows come from the queue, which ends the slice itself. Neither limit applies,
+        and no row is queued again.
         """
         group = self._group
         note = self._note
@@ -162,26 +166,28 @@ class Intake:
         group.set_time(now)
         receive_input = group.inputs.receive
         stopwatch = self._stopwatch
-        just_sent = group.outbox.just_sent
-        began = ended = stopwatch()
-        until = busy_at = inf
-        may_wait = False
+        just_sent = group.outbox.just_sent  # what the running request has sent to other groups
+
+        began = stopwatch()
+        row_ended = began  # advances only after a row that has run
+        slice_ends_at = busy_at = inf
+        may_queue = False  # whether rows are offered to the queue, which decides for each one
         if are_new:
-            until = began + TIME_SLICE_S
+            slice_ends_at = began + TIME_SLICE_S
             busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s
-            may_wait = bool(
+            may_queue = bool(
                 queue.connections or queue.windows.full or began >= busy_at or group.login_backlog
             )
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished = True
-        after_inputs = False
+        after_inputs = False  # whether an input was received since the last request ran
         have_inputs_run = False
         just_sent.clear()
         note.enter(0, 0, 0)
         with note, self._deadline:
             for row in rows:
-                if may_wait:
-                    is_queued = queue.offer(row, resent, is_busy=ended >= busy_at)
+                if may_queue:
+                    is_queued = queue.offer(row, resent, is_busy=row_ended >= busy_at)
                     if is_queued:
                         continue
                 boot, connection, kind, sequence, body = row
@@ -189,9 +195,9 @@ class Intake:
                     if not after_inputs:
                         after_inputs = True
                         note.enter(0, 0, 0)  # never resent, so there is no request to blame for a crash
-                    if not receive_input(boot, connection, body):
-                        # No handler has run, usually because the input waits for its tick.
-                        continue
+                    has_handler_run = receive_input(boot, connection, body)
+                    if not has_handler_run:
+                        continue  # usually, the input waits for its tick
                     have_inputs_run = True
                 else:
                     if check_quarantine:
@@ -210,25 +216,30 @@ class Intake:
                     if just_sent:
                         is_window_full = queue.fill_windows(row, just_sent)
                         if is_window_full:
-                            may_wait = are_new  # the sender's next request must wait
+                            may_queue = are_new  # the sender's next request must wait
                 if group.turn_size > TURN_BYTES:
                     turn_full()
-                started = ended
-                ended = stopwatch()
-                if ended >= busy_at:
-                    may_wait = True
-                    if ended >= until:
-                        self._budgets.fall_behind(group.dispatcher.clock())
-                        if started < busy_at and kind != _INPUT:
-                            continue  # Queue the rest now, because nothing is read until `rows` has ended.
-                        # Let commits and ticks run. The next call continues `rows` where this one stops.
-                        is_finished = False
-                        break
+
+                row_began = row_ended
+                row_ended = stopwatch()
+                if row_ended < busy_at:
+                    continue
+                may_queue = True
+                if row_ended < slice_ends_at:
+                    continue
+                self._budgets.fall_behind(group.dispatcher.clock())
+                if row_began < busy_at and kind != _INPUT:
+                    # One slow request has passed both limits. Queue the rest now, because nothing is read
+                    # until `rows` has ended.
+                    continue
+                # Let commits and ticks run. The next call continues `rows` where this one stops.
+                is_finished = False
+                break
             note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
             if have_inputs_run:
                 self._check_descriptors()
                 self._budgets.charge_arrivals(began, stopwatch())
-        self.arrivals_s += ended - began
+        self.arrivals_s += row_ended - began
         return is_finished
 
     def refuse(

@@ -1,4 +1,22 @@
-"""Takes a transaction from object to object, and runs its handler when it has them all."""
+"""Takes a transaction from object to object, and runs its handler when it has them all.
+
+The package's docstring describes the protocol. A transaction's state travels in its `Borrow`. Whenever one
+arrives or is resumed, `Borrowers._advance` takes one step:
+
+    `_pass_on`              the object is not at this address: follow it
+    `_postpone`             the running plugins cannot read an object: try again soon
+    `_refuse`               an object is missing, or cannot be borrowed
+    `_waits_for_timers`     an object has timers that must run first
+    `_travel`               some objects are in other groups: go to the next one
+    `_wait`                 an object is lent to another transaction
+    `_run`                  every object is here or borrowed: run the handler
+
+A transaction is *awaited* if a client waits for it. It then fails as `busy` (`_give_up`) where another would
+wait indefinitely. A *parked* transaction has failed, and is stored until new code is deployed.
+
+Invariant: loans never time out, so every path either passes the `Borrow` on with its `copies`, or returns the
+loans with `_release`. After `_release`, continue only with its result, which has no copies.
+"""
 
 from __future__ import annotations
 
@@ -91,12 +109,13 @@ class Borrowers:
         self._rooms = core.rooms
         self._router = core.router
         self._turn = core.turn
-        self._latest: tuple[Method, Ticket] | None = None
+        self._last_begun: tuple[Method, Ticket] | None = None
         """The last transaction that began here. Within one group it runs next, with the same parameters."""
         core.router.handle(Borrow, self._advance)
         core.calls.borrowing.connect(self._begin)
 
     def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
+        """Turn a call into a transaction, and send it to its first object."""
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
         has_recipient = call.continuation or question
         is_awaited = bool(call.caller.is_client and effect.deferred and has_recipient)
@@ -109,7 +128,7 @@ class Borrowers:
             question=question,
             readings=self._readings.needed.get(call.method, ()),
         )
-        if effect.rerun is not None:
+        if effect.rerun is not None:  # the handler has started once, and raised MustBorrow
             borrow = replace(
                 borrow,
                 rerun=effect.rerun,
@@ -122,7 +141,7 @@ class Borrowers:
         except ClientError as error:
             self._refuse(borrow, error)
             return
-        self._latest = method, borrow.ticket
+        self._last_begun = method, borrow.ticket
         if question is not None or effect.rerun is not None:  # these start at `me`
             self._router.send(effect.origin, replace(borrow, to=Address(call.target, effect.origin)))
             return
@@ -138,6 +157,7 @@ class Borrowers:
         self._send(borrow, Address(first, here.get(first, 0)))
 
     def _wanted(self, method: Method, borrow: Borrow) -> dict[int, tuple[str, ...]]:
+        """Return the IDs of the objects to borrow, each with the kinds that it may have."""
         call = borrow.call
         wanted = wanted_objects(
             method, call.target, call.caller.user, call.arguments, self._dispatcher.plugins
@@ -151,6 +171,7 @@ class Borrowers:
         me = borrow.call.target
         here: dict[int, int] = {}
         for oid in (me, *borrow.wanted):
+            # An entity may be where it was last seen, or in the partition of a related object.
             near = borrow.seen.get(oid, 0), borrow.to.body, here.get(me, 0), borrow.origin
             if body := self._addresses.find(oid, *near):
                 here[oid] = body
@@ -162,7 +183,7 @@ class Borrowers:
 
     def _advance(self, borrow: Borrow) -> None:
         """Take a transaction that has arrived one step further: it runs, waits, travels on or ends."""
-        if self._recall.covers(borrow.ticket):
+        if self._recall.covers(borrow.ticket):  # `cs-cluster recover` has recalled its loans
             borrow = self._release(borrow)
             self._send(replace(borrow, ticket=self._recall.renewed(borrow.ticket)), borrow.to)
             return
@@ -186,7 +207,8 @@ class Borrowers:
         if error is not None:
             self._refuse(borrow, error)
             return
-        if self._waits_for_timers(borrow, needed):
+        is_handled = self._waits_for_timers(borrow, needed)
+        if is_handled:
             return
         absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
         if absent or me not in here:
@@ -213,10 +235,13 @@ class Borrowers:
         return False
 
     def _due_timers(self, borrow: Borrow, oid: int, body: int) -> TimersDue | None:
+        """Return why the transaction has to wait for an object's timers, or None."""
         order = self._executor.timer_order
+        started_at, _ = borrow.ticket
         # Only timers from before its start count, or each round trip could find a new one.
-        if borrow.is_awaited and (due := order.obstacle(body, min(borrow.ticket[0], self._turn.now))):
+        if borrow.is_awaited and (due := order.obstacle(body, min(started_at, self._turn.now))):
             return due
+        # At its target, it must not overtake an earlier request that still waits for timers.
         if oid == borrow.call.target and not borrow.copies and not self._executor.has_waited_at(body):
             return order.earlier_request(body)
         return None
@@ -240,15 +265,15 @@ class Borrowers:
             if not kind.plugin and USER not in borrow.wanted[oid]:
                 remedy = "annotate `me` with their class in a @plugin.method or @plugin.on_join"
                 reason = f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
-                return self._mistake(borrow, reason)
+                return self._mismatch_error(borrow, reason)
             if oid in self._loans.withheld:  # a user who is being erased
                 return _not_found(borrow, oid)
             if kind.name not in borrow.wanted[oid]:
-                return self._mistake(borrow, _not_found(borrow, oid).reason)
+                return self._mismatch_error(borrow, _not_found(borrow, oid).reason)
             has_lendable_type = live.named or isinstance(live, Entity) or oid in borrow.chunks
             if isinstance(live, RoomObject) or not has_lendable_type:
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"
-                return self._mistake(borrow, f"{kind.name} {format_oid(oid)}: {reason}")
+                return self._mismatch_error(borrow, f"{kind.name} {format_oid(oid)}: {reason}")
             try:
                 size += self._lending.size_of(live, kind)
             except ValueError as error:
@@ -267,7 +292,7 @@ class Borrowers:
             return DamagedObject(image).refusal()
         raise _Unreadable(body)
 
-    def _mistake(self, borrow: Borrow, reason: str) -> ClientError:
+    def _mismatch_error(self, borrow: Borrow, reason: str) -> ClientError:
         """Return the error for an object that exists, but does not fit. New code may be able to borrow it."""
         return ClientError("bad_argument" if self._can_park(borrow) else "not_found", reason)
 
@@ -275,6 +300,7 @@ class Borrowers:
         return policy_of(borrow.call).on_failure is policies.OnFailure.PARK
 
     def _read(self, body: int) -> tuple[Object, Kind] | None:
+        """Return an object and its kind, or None if it is missing or the running plugins cannot load it."""
         image = self._store.image(body)
         kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
         try:
@@ -291,25 +317,29 @@ class Borrowers:
         last_group = group_of(borrow.seen.get(me, me))
         stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last_group]
         addresses = [Address(oid, borrow.seen.get(oid, 0)) for oid in (*stops, me)]
-        if stalled := next(filter(self._is_unreachable, addresses), None):
-            self._send(borrow, stalled)  # before taking loans that it would hold throughout the outage
+        if unreachable := next(filter(self._is_unreachable, addresses), None):
+            self._send(borrow, unreachable)  # before taking loans that it would hold throughout the outage
             return
         for oid, body in needed.items():
+            # `granted` is the object for which this transaction has waited, so it is first in line there.
             is_taken = body in self._loans.locks and body != self._loans.granted
             if not is_taken:
                 continue
             # A transaction that returns here can usually leave the object for then. A player's own object
             # that others compete for is reserved now, or it would always be lent on return.
-            is_needed_now = not returns or self._is_callers(borrow, body)
+            is_needed_now = not returns or self._belongs_to_caller(borrow, body)
             if is_needed_now or self._loans.is_stalled(body):
                 self._wait(self._keep_granted(borrow, needed), Address(oid, body))
                 return
         borrow = self._keep_granted(borrow, needed) if returns else self._borrow(borrow, needed.values())
         self._send(borrow, addresses[0])
 
-    def _is_callers(self, borrow: Borrow, body: int) -> bool:
-        known = self._read(body)
-        return known is not None and owner_of(known[0]) == borrow.call.caller.user
+    def _belongs_to_caller(self, borrow: Borrow, body: int) -> bool:
+        readable = self._read(body)
+        if readable is None:
+            return False
+        live, _ = readable
+        return owner_of(live) == borrow.call.caller.user
 
     def _keep_granted(self, borrow: Borrow, needed: dict[int, int]) -> Borrow:
         """Borrow the object for which the transaction has waited, so that it does not lose its turn.
@@ -319,13 +349,14 @@ class Borrowers:
         body = self._loans.granted
         if body not in needed.values():
             return borrow
-        is_shared_me = needed.get(borrow.call.target) == body and not self._is_callers(borrow, body)
+        is_shared_me = needed.get(borrow.call.target) == body and not self._belongs_to_caller(borrow, body)
         if is_shared_me:
             return borrow
         return self._borrow(borrow, [body])
 
     def _borrow(self, borrow: Borrow, bodies: Iterable[int]) -> Borrow:
-        copies = [self._lend(*known, borrow) for known in map(self._read, bodies) if known]
+        """Store a loan for each of these objects, and return the transaction with their copies."""
+        copies = [self._lend(*readable, borrow) for readable in map(self._read, bodies) if readable]
         seen = borrow.seen | {copy.oid: copy.image.oid for copy in copies}
         return replace(borrow, copies=[*borrow.copies, *copies], seen=seen)
 
@@ -344,6 +375,7 @@ class Borrowers:
         if address.oid != borrow.call.target:
             self._refuse(borrow, _not_found(borrow, address.oid))
             return
+        # The missing object is `me`.
         invocation = self._calls.invocation(borrow.call, address.oid)
         is_queued = self._executor.queue(invocation, replace(borrow, copies=[], to=address))
         if is_queued:
@@ -374,8 +406,8 @@ class Borrowers:
         """Wait at an address for the object there, or for another `body` in its partition."""
         body = body or address.body
         is_stalled = self._loans.is_stalled(body)
-        waiting = len(self._loans.locks[body].borrowers.get(borrow.call.caller.user, ()))
-        if borrow.is_awaited and (is_stalled or waiting >= WAITING_TRANSACTIONS):
+        waiters_of_user = len(self._loans.locks[body].borrowers.get(borrow.call.caller.user, ()))
+        if borrow.is_awaited and (is_stalled or waiters_of_user >= WAITING_TRANSACTIONS):
             self._give_up(borrow, f"object {format_oid(address.oid)} is in use by other transactions")
             return
         # Wait-die: only a transaction that is older than the holder may keep its loans while it waits.
@@ -389,20 +421,21 @@ class Borrowers:
         """Run the handler of a transaction that has all its objects, unless a reload has invalidated them."""
         call = borrow.call
         plugins = self._dispatcher.plugins
-        at_me = Address(call.target, here.pop(call.target))
+        at_me = Address(call.target, here.pop(call.target))  # `here` now has only the other objects
         # An object that is here is used directly, even if it was lent to this transaction.
         copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
+        # The bodies of those loans. The only one that `here` can lack is `me`.
         lent_here = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
         method = plugins.called(call.method)
         wanted = borrow.wanted
-        if method is not None and self._latest != (method, borrow.ticket):
+        if method is not None and self._last_begun != (method, borrow.ticket):
             try:
                 wanted = self._wanted(method, borrow)  # a reload may have changed the method's parameters
             except ClientError as error:
                 self._end_at_target(borrow, at_me.body, error, has_failed=True)
                 return
         wants_other_objects = wanted.keys() != borrow.wanted.keys()
-        if wants_other_objects or not all(self._is_usable(body, borrow) for body in lent_here):
+        if wants_other_objects or not all(self._is_loan_usable(body, borrow) for body in lent_here):
             borrow = self._release(borrow)
             self._send(replace(borrow, wanted=wanted), at_me)  # start over
             return
@@ -446,6 +479,7 @@ class Borrowers:
         return True
 
     def _restart_with_reading(self, borrow: Borrow, at_me: Address, needed: MustRead) -> None:
+        """Start over, so that each user's group adds the missing reading to its copy; see `readings`."""
         if needed.reading in borrow.readings:  # for example, a reload has not reached the user's group yet
             self._postpone(borrow, needed.oid, f"{needed.reading} cannot read user {format_oid(needed.oid)}")
         else:
@@ -511,7 +545,8 @@ class Borrowers:
         """Retry, park or end a transaction that cannot run. With `has_failed`, any error is a failure."""
         borrow = self._release(borrow)
         if has_failed or (error is not None and _is_failure(error)):
-            self._latest = None  # the next attempt finds out again what it wants
+            self._last_begun = None  # the next attempt finds out again what it wants
+            # The executor treats `error` as a failed attempt, so the call's policy retries or parks it.
             is_kept = self._execute(replace(borrow, wanted={}), body, {}, error) is None
             if not is_kept:
                 self._end(borrow, Outcome(error=error))
@@ -555,25 +590,30 @@ class Borrowers:
         self._send(borrow, Address(call.target, timer.target))
 
     def _fits(self, copy: Copy) -> bool:
+        """Whether this group's plugins can use a copy. During a reload, its lender may run other ones."""
         kind = self._dispatcher.plugins.kinds.by_name.get(copy.image.kind)
         return kind is not None and copy.fits(kind)
 
-    def _is_usable(self, body: int, borrow: Borrow) -> bool:
+    def _is_loan_usable(self, body: int, borrow: Borrow) -> bool:
         """Whether no recovery has lost a transaction's loan, and no reload awaits its end."""
         loan = self._loans.loan_of(body)
         return loan is not None and loan.ticket == borrow.ticket and loan.unconverted is None
 
     def _postpone(self, borrow: Borrow, obstacle: int, reason: str) -> None:
         """Return all loans and try again soon. A client waits only as long as for a stalled loan."""
-        if borrow.is_awaited and abs(self._turn.now - borrow.ticket[0]) > STALLED_LOAN_S:
+        started_at, _ = borrow.ticket  # possibly by another node's clock, so it can be in the future
+        if borrow.is_awaited and abs(self._turn.now - started_at) > STALLED_LOAN_S:
             self._give_up(borrow, reason)
             return
-        at = borrow.to.stored_id
-        partition = partition_of(at) if self._router.is_local(at) else self._first_partition
+        # The transaction is stored in this group meanwhile, even if its address is in another.
+        stored_id = borrow.to.stored_id
+        partition = partition_of(stored_id) if self._router.is_local(stored_id) else self._first_partition
         image = self._store.image(obstacle)
         if image is None:
             image = next((copy.image for copy in borrow.copies if copy.image.oid == obstacle), None)
-        cause = self._router.groups.of(obstacle), image and (image.kind, image.schema)
+        kind_and_schema = None if image is None else (image.kind, image.schema)
+        # Transactions with the same cause start again once one of them succeeds.
+        cause = self._router.groups.of(obstacle), kind_and_schema
         self._executor.postpone(self._release(borrow), cause, obstacle, partition)
 
     def _give_up(self, borrow: Borrow, reason: str) -> None:
@@ -584,6 +624,7 @@ class Borrowers:
         self._end(borrow, Outcome(error=busy))
 
     def _end(self, borrow: Borrow, outcome: Outcome) -> None:
+        """Return the loans with the handler's edits, and then deliver the result, in that order."""
         call = borrow.call
         self._release(borrow, outcome)
         if (session := call.caller.session) and borrow.question is not None:
@@ -591,7 +632,7 @@ class Borrowers:
         if borrow.rerun is not None and borrow.rerun.may_fail:
             call = replace(call, is_quiet=True)  # a dropped input or message is no incident
         self._calls.finish(call, outcome, borrow.question)
-        if borrow.room:
+        if borrow.room:  # `_begin` has kept the room open for this transaction
             self._router.send(call.target, ReleaseRoom(borrow.room))
 
     def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:

@@ -149,45 +149,52 @@ class ImageTables:
         A run of images that replace rows of one table needs only one search for that table.
         """
         # `rows`, `table` and `column` carry over from the previous image. Empty `rows` force a search.
+        # Invariant: any other `rows` belong to `table`, which is unpacked and part of no snapshot.
         rows: Rows = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data
-            former = rows.get(oid)
-            if former is None:
+
+            # Find the object's table, and make it writable.
+            former_data = rows.get(oid)
+            if former_data is None:
                 if self._excess_bytes > EXCESS_BYTES:
-                    self.pack_excess()
-                target = None  # the table in which a new object belongs
-                for table in self._used.get(oid >> 48) or self._use(oid >> 48):
+                    self.pack_excess()  # before the search, or it could pack the table that was found
+                partition = oid >> 48
+                table_for_new = None  # the table with the image's kind and schema
+                for table in self._used.get(partition) or self._use(partition):
                     if oid in table.rows:
-                        former = table.rows[oid]
+                        former_data = table.rows[oid]
                         break
                     if table.kind == kind and table.schema == image.schema:
-                        target = table
+                        table_for_new = table
                 else:  # the object does not exist
-                    if data is None:
-                        rows = {}
+                    if data is None:  # nothing to delete
+                        rows = {}  # the search has overwritten `table`
                         continue
-                    table = target or self._new_table(image)
+                    table = table_for_new or self._new_table(image)
                 column = self._columns[table.kind][table.schema, oid >> 56]
-                if table.snapshots != self._snapshots:
-                    table = self._unshare(column, table, oid >> 48)
+                if table.snapshots != self._snapshots:  # a snapshot may refer to it
+                    table = self._unshare(column, table, partition)
                 rows = table.rows
-            if former is None:
+
+            # Insert, delete, move or overwrite its row.
+            if former_data is None:
                 assert data is not None
                 growth = len(data)
                 column.count += 1
                 self._count += 1
             else:
                 if replaced is not None:
-                    replaced.append(Image(oid, table.kind, table.schema, former))
-                if data is None or table.kind != kind or table.schema != image.schema:
+                    replaced.append(Image(oid, table.kind, table.schema, former_data))
+                if data is None:
                     self._remove(column, table, oid)
-                    if data is not None:
-                        # Its kind or schema has changed, so the object moves to another table.
-                        self.put((image,))
-                        rows = {}  # that may have packed the table
                     continue
-                growth = len(data) - len(former)
+                if table.kind != kind or table.schema != image.schema:
+                    self._remove(column, table, oid)
+                    self.put((image,))  # inserts it into the table of its new kind and schema
+                    rows = {}  # that call may have packed `table`
+                    continue
+                growth = len(data) - len(former_data)
             rows[oid] = data
             column.size += growth
             self.size += growth
