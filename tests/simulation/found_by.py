@@ -15,7 +15,7 @@ TRACES: dict[str, str] = {
     "blank_is_new": "reads_need_a_living_majority",
     "clock_before_executing": "a_paused_worker_checks_its_lease_after_executing",
     "clock_that_sleeps": "a_lease_ends_while_the_machine_sleeps",
-    "commit_before_own_write": "one_node_waits_for_its_disk",
+    "commit_before_own_write": "the_primary_waits_for_its_own_disk",
     "cursor_ignored": "an_outbox_message_takes_effect_once",
     "cut_before_transfer": "divergent_tails_are_replaced",
     "damage_is_torn": "damage_is_not_taken_for_absence",

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from inspect import isfunction, signature
 from typing import Any
 from unittest.mock import patch
 
@@ -47,5 +48,16 @@ def inject_bug(name: str | None) -> Iterator[None]:
     """Inject the named bug for the duration of the block. None injects nothing."""
     with without_clones(), ExitStack() as stack:
         for target, attribute, value in MUTATIONS[name].patches() if name else []:
+            _check_signature(getattr(target, attribute), value)
             stack.enter_context(patch.object(target, attribute, value))
         yield
+
+
+def _check_signature(original: Any, replacement: Any) -> None:
+    """Raise TypeError if a patch lacks a parameter. Its crash would otherwise pass for the detected bug."""
+    if not isfunction(original) or not isfunction(replacement):
+        return
+    parameters = signature(original).parameters.values()
+    positional = [None for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    keywords = {each.name: None for each in parameters if each.kind is each.KEYWORD_ONLY}
+    signature(replacement).bind(*positional, **keywords)

@@ -36,7 +36,7 @@ def _() -> list[Patch]:
 @mutation("commit_before_own_write", "a primary counts its own entries before they are on its disk")
 def _() -> list[Patch]:
     def advance(self: Any) -> None:
-        acked = sorted([self.log.head, *(peer.match for peer in self.peers.values())])[1]
+        acked = sorted([self.log.head, *(peer.match for peer in self.peers.values())])[-self.majority]
         self.set_commit(acked)
 
     return [(Replica, "advance_commit", advance)]
@@ -168,10 +168,10 @@ def _() -> list[Patch]:
 def _() -> list[Patch]:
     original = Replica.handle
 
-    def handle(self: Any, sender: str, message: Any, now: float) -> None:
+    def handle(self: Any, sender: str, message: Any, *times: float) -> bool:
         if message.view < self.view and isinstance(message, PrepareOk | JoinView):
             message = replace(message, view=self.view)
-        original(self, sender, message, now)
+        return original(self, sender, message, *times)
 
     return [(Replica, "handle", handle)]
 

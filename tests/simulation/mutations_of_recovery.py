@@ -8,8 +8,8 @@ from connserver.admin.recovery.sources import LogState
 from connserver.cluster.messages import Rebase
 from connserver.protocol.records import replace
 from gossip.consensus import recovery, replica_host
-from gossip.consensus.learner import Learner
 from gossip.consensus.protocol import Recover, Status
+from gossip.consensus.reconfiguration import Reconfiguration
 from gossip.consensus.records import Install, Opened, staged_crc
 from gossip.consensus.recovery import Recovery
 from gossip.consensus.replica_host import ReplicaHost
@@ -81,9 +81,9 @@ def _() -> list[Patch]:
 def _() -> list[Patch]:
     original = ReplicaHost.receive
 
-    def receive(self: Any, sender: str, generation: int, messages: Any, now: float) -> None:
+    def receive(self: Any, sender: str, generation: int, *bundle: Any) -> None:
         heard = self._peers._highest.get(sender, 0)
-        original(self, sender, max(generation, heard), messages, now)
+        original(self, sender, max(generation, heard), *bundle)
 
     return [(ReplicaHost, "receive", receive)]
 
@@ -95,7 +95,7 @@ def _() -> list[Patch]:
 
 @mutation("generation_not_recorded", "messages of a higher generation are processed before it is on disk")
 def _() -> list[Patch]:
-    def receive(self: Any, sender: str, generation: int, messages: Any, now: float) -> None:
+    def receive(self: Any, sender: str, generation: int, messages: Any, now: float, answered: int) -> None:
         self._now = now
         if self._starting:
             return
@@ -104,9 +104,9 @@ def _() -> list[Patch]:
             messages = tuple(message for message in messages if type(message) is Recover)
         peers._highest[sender] = max(generation, peers._highest.get(sender, 0))
         peers._on_disk[sender] = peers._highest[sender]
-        self._dispatch(sender, messages)
+        self._dispatch(sender, messages, self._beats.sent_at(answered))
 
-    return [(ReplicaHost, "receive", receive)]
+    return [(ReplicaHost, "_receive", receive)]
 
 
 @mutation("blank_is_new", "a blank disk is taken for a first start")
@@ -153,11 +153,11 @@ def _() -> list[Patch]:
     def begin_era(self: Any, *arguments: Any) -> str:
         before = {name: peer.match for name, peer in self.peers.items()}
         reason = original(self, *arguments)
-        for name, match in before.items():
-            self.peers[name].match = match
+        for name in before.keys() & self.peers.keys():
+            self.peers[name].match = before[name]
         return reason
 
-    return [(Recovery, "begin_era", begin_era), (Learner, "on_recover", Recovery.on_recover)]
+    return [(Recovery, "begin_era", begin_era), (Reconfiguration, "on_recover", Recovery.on_recover)]
 
 
 @mutation("two_open_one_era", "a coordinator takes part in an era of its number that another one opened")

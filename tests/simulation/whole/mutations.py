@@ -112,7 +112,7 @@ def _() -> list[Patch]:
 
 @mutation("in_progress_not_logged", "a request that waits for another group is not noted", WHOLE)
 def _() -> list[Patch]:
-    return [(ReplySender, "mark_pending", lambda self, request: None)]
+    return [(ReplySender, "mark_pending", lambda self, request, durable=True: None)]
 
 
 # --- sessions ---
