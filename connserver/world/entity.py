@@ -94,9 +94,7 @@ class Entity(Object):
     _has_intent: ClassVar[bool] = False  # it has `on_arrive`, or its world is editable; see `intents`
     _has_on_arrive: ClassVar[bool] = False
     _takes_purpose: ClassVar[bool] = False  # its `on_arrive` has the parameter `purpose`
-    _cs_has_floors: ClassVar[bool] = (
-        False  # some map of its world has floors, not necessarily the current one
-    )
+    _cs_has_floors: ClassVar[bool] = False  # some map of its world has floors
 
     # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
     entity_id: Ref[Object]
@@ -451,8 +449,9 @@ class Entity(Object):
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
             self._cs_set_intent(_landing_intent(tiles, x, y))
+        route = tiles._pack_route(handler.world_time, 0, (x, y))
         self.place = place
-        self.route = tiles._pack_route(handler.world_time, 0, (x, y))
+        self.route = route
         self.area_ids = area_ids(tiles, x, y)
 
     def _cs_is_obstacle(self, target: Position) -> bool:

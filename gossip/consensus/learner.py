@@ -7,7 +7,7 @@ commit there if the other replica fails.
 
 A *member* is a node of the current configuration (`placement`), and a *learner* is a replica on any other
 node: one that is about to join, or one that was removed. The *target* is the nodes that should hold the
-group. A message is *foreign* unless it passes between two members of the same configuration.
+group. A message is *foreign* if it comes from a non-member or from another configuration.
 
 A node that joins a group and is later removed takes these steps:
 

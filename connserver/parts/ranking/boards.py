@@ -15,8 +15,8 @@ The timer "end" takes the board of a season through these stages (see `_end_seas
 
 A board that outlasts the following season, because its prizes still wait, is *overdue*.
 
-A `season` is the Unix time at which it began. An argument named `place` is a row's key, not its rank.
-`order` defines keys, *cancelled* keys and *strays*, and `parts.ordering` defines `sent_at`.
+A `season` is the Unix time at which it began. An argument named `place` is a row's key; only in `Award` is it
+a rank. `order` defines keys, *cancelled* keys and *strays*, and `parts.ordering` defines `sent_at`.
 """
 
 from __future__ import annotations
