@@ -14,6 +14,9 @@ class Line(Feature):
     def patches(self) -> list[Patch]:
         return [(waiting_logins, "LINE_HOLD_S", 1.5)]
 
+    def inherit(self, former: Line) -> None:
+        self.has_steps |= former.has_steps  # a restore brings back the backup's limit
+
     @action(1, blocks=True)
     def fill(self, turn: Turn) -> None:
         player_limit.limit_players(self.admin, len(self.run.players) - turn.pick((1, 2)))
