@@ -156,16 +156,21 @@ class StorageProcess:
     async def _wait_for_exit(self, server: EmbeddedPostgres) -> None:
         watch = asyncio.ensure_future(self._run_in_thread(server.wait_for_exit))
         while not (await asyncio.wait([watch], timeout=DATA_CHECK_INTERVAL_S))[0]:
-            if not server.has_data:  # its open connections would keep accepting writes for about a minute
-                raise StorageError(
-                    f"the database in {server.state} was deleted or moved. The workers refill an empty one, "
-                    "without the change history"
-                )
+            self._require_data(server)  # its open connections would keep accepting writes for about a minute
         await watch
         server.poll()
+        self._require_data(server)  # a server that loses its files can crash before the check above
         raise StorageError(
             f"PostgreSQL exited with status {server.exit_status}; see its log in {server.state}"
         )
+
+    @staticmethod
+    def _require_data(server: EmbeddedPostgres) -> None:
+        if not server.has_data:
+            raise StorageError(
+                f"the database in {server.state} was deleted or moved. The workers refill an empty one, "
+                "without the change history"
+            )
 
     # --- monitoring -----------------------------------------------------------------------------
 

@@ -96,3 +96,11 @@ def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.Monk
     server = Server("wrong version")
     with pytest.raises(StorageError, match="wrong version"):
         asyncio.run(watch._start(server))
+
+
+@pytest.mark.parametrize(("has_data", "cause"), [(False, "was deleted or moved"), (True, "with status -6")])
+def test_a_crash_is_blamed_on_a_missing_data_directory(has_data: bool, cause: str) -> None:
+    server: Any = Server()
+    vars(server).update(has_data=has_data, exit_status=-6, wait_for_exit=None)
+    with pytest.raises(StorageError, match=cause):
+        asyncio.run(Watch([True])._wait_for_exit(server))
