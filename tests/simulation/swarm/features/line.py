@@ -30,7 +30,12 @@ class Line(Feature):
         turn.player.ask("logout", next=turn.player.name)
 
     def repair(self) -> None:
-        if self.has_steps and 0 < player_limit.occupancy(self.admin).limit < len(self.run.players):
+        if not self.has_steps:
+            return
+        has_restores = self.run.life > 0 or not self.run.is_last
+        if has_restores:  # their customers never log out, and so keep further slots
+            player_limit.limit_players(self.admin, 0)
+        elif 0 < player_limit.occupancy(self.admin).limit < len(self.run.players):
             player_limit.limit_players(self.admin, len(self.run.players))
 
     def check_settled(self, stored: Stored) -> None:
