@@ -142,11 +142,19 @@ class ClientCalls:
         """Answer a duplicate from the entry `cached` of the reply cache."""
         core = self._core
         msg = str(message["msg"])
+        memberships = self._services.sessions.memberships
+        if msg == "room.leave":
+            request = PendingRequest(session.oid, key, source, msg, message.get("id"))
+            has_succeeded = session.replies[cached] == request.pack_reply({})
+            room = str(message.get("room"))
+            if has_succeeded and memberships.is_remote_room(room):
+                memberships.repeat_leave_reply(room, request)
+                return
         core.reply_sender.repeat(session, cached, source)
         if msg == "room.join":
             # The cached reply may say "joined" although the player has since been removed from the room.
             room = str(message.get("room"))
-            self._services.sessions.memberships.join_repeated(session, session.replies[cached], room)
+            memberships.join_repeated(session, session.replies[cached], room)
         method = core.plugins.methods.get(msg)
         is_transaction = method is not None and (method.callee or method).signature.borrows
         if is_transaction and session.replies[cached] is None:

@@ -16,8 +16,9 @@ import msgspec
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
-from connserver.limits import MATCHES_PER_USER
+from connserver.limits import MATCHES_PER_USER, ROOM_NAME_CHARS
 from connserver.protocol.model import Message, unpack
+from connserver.protocol.names import composed
 from connserver.protocol.watch_rooms import is_watch_room, room_id
 from partition.declared.plugin_table import RoomKind
 from partition.features.dispatcher import GroupOutcomes
@@ -49,6 +50,9 @@ from partition.messages.world_operations import SyncAvatar
 
 MAX_QUEUED_JOINS = 8
 """The maximum number of joins that queue behind one search."""
+
+BEFORE_ALL_JOINS = -1
+"""The number of a `Leave` that ends no membership."""
 
 LeftReason = Callable[[Session, str], str]
 """Returns why a session is no longer in a room or world."""
@@ -291,6 +295,23 @@ class Memberships:
             self._outcomes.replies.reply(request, {}, durable=True)
         else:
             self._sessions.send(session, {"msg": "room.left", "room": room, "reason": REMOVED})
+
+    def is_remote_room(self, name: str) -> bool:
+        """Whether a name from a client is that of a room in another group, and no world or search."""
+        plugins = self._outcomes.plugins
+        if len(name) > ROOM_NAME_CHARS or name in plugins.worlds:
+            return False
+        is_search = ":" not in name and plugins.room_kind(name).declared.max_members is not None
+        return not is_search and not self._router.is_local(room_id(composed(name)))
+
+    def repeat_leave_reply(self, name: str, request: PendingRequest) -> None:
+        """Have the room's group answer the duplicate of a successful leave, behind the room's last events.
+
+        Those events may not have reached the gateway yet. If the cached reply overtook them, the client would
+        take them for a new membership, which no `room.left` would end.
+        """
+        room = composed(name)
+        self._router.send(room_id(room), Leave(room, request.session, BEFORE_ALL_JOINS, question=request))
 
     def _notify_world(self, session: Session, room: str) -> bool:
         """If a room is a world, have the avatar's home check the user's sessions. Returns whether it is

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any
 
 import pytest
 
+from connserver.protocol.ids import named_id
+from connserver.protocol.watch_rooms import room_id
 from partition.loading.assembly import assemble
 from tests.support.memberships import ROOMS, Evening, plugin
 from tests.support.partition_mesh import Mesh, Player
@@ -50,3 +53,47 @@ def test_the_latest_join_or_leave_wins(room: str) -> None:
         ask_all(mesh, player, ("room.join", room), ("room.leave", room), ("room.join", room))
         assert len(player.rooms) == 1
         assert sum(len(room.users) for group in mesh.members for room in group.rooms.all()) == 1
+
+
+def remote_room(mesh: Mesh, player: Player) -> tuple[str, int]:
+    """Return a room with shared state outside the player's group, and the group of that room."""
+    home = mesh.ranges.of(named_id("user", player.user))
+    names = (f"club:{number}" for number in range(100))
+    room = next(name for name in names if mesh.ranges.of(room_id(name)) != home)
+    return room, mesh.ranges.of(room_id(room))
+
+
+def test_the_reply_to_a_repeated_leave_does_not_overtake_the_rooms_state() -> None:
+    mesh = Mesh(assemble([plugin]), 3, 0)
+    player = mesh.enter("ann")
+    room, group = remote_room(mesh, player)
+    ask_all(mesh, player, ("room.join", room))
+    assert room in player.rooms
+
+    def deliver_all_but_the_rooms_outputs() -> None:
+        while mesh.deliver():
+            delayed.extend(mesh.waiting.pop((group, -1), ()))
+
+    delayed: deque[Any] = deque()
+    mesh.resume(player)  # the room sends its full state
+    leave = mesh.ask(player, "room.leave", room=room)
+    deliver_all_but_the_rooms_outputs()
+    mesh._repeat(player, is_bound=True)
+    deliver_all_but_the_rooms_outputs()
+    mesh.waiting[group, -1] = delayed
+    mesh.drain()
+    assert player.replies[leave]["status"] == 0
+    assert player.rooms == {}
+
+
+def test_a_repeated_leave_does_not_end_a_later_membership() -> None:
+    mesh = Mesh(assemble([plugin]), 3, 0)
+    player = mesh.enter("ann")
+    room, group = remote_room(mesh, player)
+    _, left, _ = ask_all(mesh, player, ("room.join", room), ("room.leave", room), ("room.join", room))
+    del player.replies[left["id"]]
+    player.asked[left["id"]] = {"msg": "room.leave", "id": left["id"], "room": room}
+    mesh.resume(player)
+    mesh.drain()
+    assert player.replies[left["id"]] == left
+    assert [len(each.users) for each in mesh.members[group].rooms.all()] == [1]
